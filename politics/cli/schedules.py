@@ -25,11 +25,12 @@ from politics.cli.common import (
     store_options,
 )
 from politics.cli.run import load, reporting_user_errors
-from politics.ops.overview.control import scheduler_jobs, send_commands
+from politics.ops.overview.control import send_commands
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
 from politics.worker.agenda import PAUSED, format_instant
 from politics.worker.cron.schedule import YEAR_9999_MS, Cron, to_datetime
+from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.cron.ticks import TickPolicy
 
 GroupArgument = Annotated[

@@ -31,7 +31,6 @@ from politics.cli.lock import parse_period
 from politics.cli.readonly import existing_register, without_creating
 from politics.cli.status_view import render_status, render_to_fit
 from politics.ops.overview.announced import STORE, from_announcements, is_announced, with_prefix_in_group
-from politics.ops.overview.control import scheduler_jobs
 from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.health_check import Status
 from politics.ops.overview.row import INTERNAL_KEYS
@@ -40,6 +39,7 @@ from politics.ops.overview.timeline import History
 from politics.peers.directory import listening
 from politics.peers.peer import Peer
 from politics.settings import default_store, explain_default_store
+from politics.worker.cron.scheduler_jobs import scheduler_jobs
 
 NOTHING_FOUND = "Nothing matching was found over mDNS. If your network has no multicast, add --store URL."
 

@@ -22,7 +22,7 @@ Every job has its own lease, with the same record as a scheduled `TokenWorker`. 
 import functools
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any, Never, TypeVar
 
 from election import BadPolicy, Event, LeasePolicy, Register
 from election.candidate import Leader
@@ -133,7 +133,7 @@ class Scheduler(Daemon):
     def cron(
         self,
         expression: str | Sequence[str],
-        *,
+        *extra: Never,
         timezone: str = "UTC",
         catch_up: str = "latest",
         deadline: Duration | None = None,
@@ -166,8 +166,13 @@ class Scheduler(Daemon):
         """
         if callable(expression):
             raise BadPolicy(_missing_schedule_message("cron", expression, "'0 3 * * *'"))
-        options = {"catch_up": catch_up, "deadline": deadline, "jitter": jitter}
-        return self._add(cron_schedule(expression, timezone), options, on_failover, on_error, name, time_limit)
+        if extra:
+            raise BadPolicy(
+                f"cron() takes one schedule, but also got {extra[0]!r}. Pass several expressions as a list, "
+                "e.g. cron(['0 3 * * *', '30 15 * * *']), and options as keywords"
+            )
+        schedule = cron_schedule(expression, timezone)
+        return self._add(schedule, catch_up, deadline, jitter, on_failover, on_error, name, time_limit)
 
     def every(
         self,
@@ -192,14 +197,15 @@ class Scheduler(Daemon):
         """
         if callable(seconds):
             raise BadPolicy(_missing_schedule_message("every", seconds, "60"))
-        options = {"catch_up": catch_up, "deadline": deadline, "jitter": jitter}
         schedule = Every(as_seconds(seconds, "the interval"), at_start=at_start)
-        return self._add(schedule, options, on_failover, on_error, name, time_limit)
+        return self._add(schedule, catch_up, deadline, jitter, on_failover, on_error, name, time_limit)
 
     def _add(
         self,
         schedule: Schedule,
-        options: dict[str, Any],
+        catch_up: str,
+        deadline: Duration | None,
+        jitter: Duration,
         on_failover: str,
         on_error: str | Retry,
         name: str | None,
@@ -209,8 +215,8 @@ class Scheduler(Daemon):
             raise RuntimeError(f"Scheduler {self.group!r} is already running. Add all jobs before starting it")
         check_policies(on_failover, on_error, "tick")
         limit = check_time_limit(time_limit)
-        options = {option: as_seconds(value, option) for option, value in options.items()}
-        options["rerun"] = on_failover == "rerun"
+        options: dict[str, Any] = {"catch_up": catch_up, "rerun": on_failover == "rerun"}
+        options |= {"deadline": as_seconds(deadline, "deadline"), "jitter": as_seconds(jitter, "jitter")}
         make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # validates the settings
 
         def decorate(work: F) -> F:

@@ -5,7 +5,6 @@ disturb the lease. They are lost only if the store loses the record while the le
 that, because any worker that has seen it restores it.
 """
 
-import contextlib
 import difflib
 import math
 import secrets
@@ -14,12 +13,12 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from election import ElectionError, Register, StoreUnavailable, look
+from election import ElectionError, Register, StoreUnavailable
 from election.cell import write_orders
-from election.errors import BadRecord
-from election.record import RETIRED, Record, State, is_retired
+from election.record import RETIRED, Record, State
 from politics.sharing.feeds.failure_store import is_failure_record
 from politics.worker.agenda import PAUSED, TRIGGER
+from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.cron.ticks import read_note
 from politics.worker.slots import read_note as read_slot
 from politics.worker.triggers import read_tick_trigger
@@ -119,23 +118,6 @@ def send_trigger(register: Register, group: str, tick: int | None = None) -> str
 
     send_commands(register, group, commands, scheduled=tick is not None)
     return sent
-
-
-def scheduler_jobs(register: Register, name: str) -> list[str]:
-    """Return the lease names of a scheduler's jobs; none if `name` is a group itself, or the store cannot list them."""
-    jobs = []
-    with contextlib.suppress(BadRecord):
-        if look(register, name) is None:
-            jobs = sorted(job for job in register.names() or () if job.startswith(f"{name}/"))
-    return [job for job in jobs if _is_scheduled(register, job)]
-
-
-def _is_scheduled(register: Register, group: str) -> bool:
-    try:
-        record = look(register, group)
-    except BadRecord:
-        return False
-    return record is not None and read_note(record.note) is not None and not is_retired(record)
 
 
 def retire(register: Register, group: str, fence: int) -> None:

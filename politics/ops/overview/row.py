@@ -150,7 +150,8 @@ def _describe_tick(tick: ticks.Tick, following: object) -> dict[str, Any]:
     """Return the row keys for a schedule: the last tick, and the next one as computed by the leader."""
     usable = type(following) is int and 0 <= following < YEAR_9999_MS
     return {
-        "tick": None if tick.work == ticks.NONE else format_instant(tick.at),
+        "tick": None if tick.work == ticks.NONE else format_instant(tick.term_tick),
+        **({} if tick.backfill is None else {"backfill": True}),
         "next": format_instant(following) if usable and isinstance(following, int) else None,
         **({"due": tick.due / 1000} if tick.due else {}),
     }

@@ -27,7 +27,8 @@ def detail_lines(row: dict[str, Any], wide: bool) -> Iterator[str]:
         since = f" since {row['paused_since']}" if "paused_since" in row else ""
         yield f"paused{since}: scheduled runs are skipped"
     if "tick" in row:
-        last = f"last tick {row['tick']} ({row['work']})" if row["tick"] else "no tick yet"
+        label = "backfill of tick" if row.get("backfill") else "last tick"
+        last = f"{label} {row['tick']} ({row['work']})" if row["tick"] else "no tick yet"
         yield f"{last}, next {row['next']}" if row["next"] else last
     if succeeded := last_success(row):
         yield f"last successful run: {succeeded}"

@@ -1,7 +1,9 @@
 """Reads and deletes run histories."""
 
 import contextlib
+import heapq
 from collections.abc import Sequence
+from dataclasses import replace
 
 from election import Register, StoreUnavailable, look
 from election.clock import wall_ms
@@ -9,6 +11,7 @@ from election.errors import BadRecord
 from election.record import check_name
 from election.register import with_default_methods
 from politics.settings import find_store
+from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.history.crashes import add_unfinished_run, shows_unfinished_run
 from politics.worker.history.runs import RunRecord, decode_runs, history_key
 
@@ -24,7 +27,7 @@ def run_history(
     A run appears when it has ended. The list is empty if the store has no history of `name`.
 
     Args:
-        name: the group, the lock, or the job as `SCHEDULER/JOB`.
+        name: the group, the lock, or the job as `SCHEDULER/JOB`. A scheduler's name gives the runs of all its jobs.
         store, servers: the store, as for `TokenWorker`.
 
     Raises:
@@ -34,21 +37,27 @@ def run_history(
     check_name(name)
     register = find_store(store, servers)
     try:
-        return read_history(register, name)
+        return read_histories(register, [name, *scheduler_jobs(register, name)])
     finally:
         if register is not store:
             register.close()
 
 
+def read_histories(register: Register, names: Sequence[str]) -> list[RunRecord]:
+    """Return the runs of several leases, newest first."""
+    histories = [read_history(register, name) for name in names]
+    return list(heapq.merge(*histories, key=lambda run: run.started, reverse=True))
+
+
 def read_history(register: Register, name: str) -> list[RunRecord]:
-    """Like `run_history`, for an open store. Includes a crash that no successor has recorded yet."""
+    """Return the runs of one lease, newest first. Includes a crash that no successor has recorded yet."""
     cell = register.shard(check_name(name)).read(history_key(name))
     runs = decode_runs(cell.data) if cell else []
     with contextlib.suppress(BadRecord):
         record = look(register, name)
         if record and wall_ms() - record.at_ms > record.ttl_ms and shows_unfinished_run(record):
-            return add_unfinished_run(runs, record)
-    return runs
+            runs = add_unfinished_run(runs, record)
+    return [replace(run, group=name) for run in runs]
 
 
 def has_history(register: Register, name: str) -> bool:

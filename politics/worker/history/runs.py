@@ -47,6 +47,7 @@ class RunRecord:
         tick: `term.tick`; None without a schedule.
         fence: the fencing token.
         count: how many consecutive skips this entry stands for, or None if they were not counted. 1 for a run.
+        group: the worker's group, the lock, or the job as `SCHEDULER/JOB`.
     """
 
     started: datetime
@@ -60,6 +61,7 @@ class RunRecord:
     tick: datetime | None = None
     fence: int | None = None
     count: int | None = 1
+    group: str = ""
 
     def to_json(self) -> dict[str, Any]:
         """Return the run as `politics history --json` prints it."""

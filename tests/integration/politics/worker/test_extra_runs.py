@@ -79,6 +79,10 @@ def test_attempts_are_counted_across_failovers(fleet):
     assert result.status == 0, result
     iteration = 1_577_847_600_000 if is_backfill else 2
     assert fleet.runs()[4:] == [[iteration, 1, is_backfill], [iteration, 2, True], [iteration, 3, True]]
+    if is_backfill:
+        (row,) = json.loads(fleet.politics("status", fleet.job, "--json").out)
+        assert (row["tick"], row["backfill"]) == (PAST, True)
+        assert f"backfill of tick {PAST}" in fleet.politics("status", fleet.job).out
 
 
 @pytest.mark.parametrize("kind", ["scheduler"])
@@ -91,6 +95,9 @@ def test_commands_accept_a_schedulers_name(fleet):
     fleet.start()
     jobs = [fleet.job, f"{fleet.name}/idle"]
     until(lambda: list(paused()) == jobs)
+    runs = until(lambda: json.loads(fleet.politics("history", fleet.name, "--json").out))
+    assert [(run["group"], run["outcome"]) for run in runs] == [(fleet.job, "done")]
+    assert fleet.job in fleet.politics("history", fleet.name).out
     assert fleet.politics("pause", fleet.name).status == 0
     assert paused() == dict.fromkeys(jobs, True)
     assert fleet.politics("resume", fleet.name).status == 0

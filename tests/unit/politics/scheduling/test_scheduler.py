@@ -515,3 +515,8 @@ jobs.run()
     assert status == 1
     assert "the hook exits" in said
     assert "shop: jobs: 2; the next is shop/" in said
+
+
+def test_second_cron_expression_is_rejected_with_a_hint() -> None:
+    with pytest.raises(BadPolicy, match="list"):
+        Scheduler("shop").cron("0 3 * * *", "0 15 * * *")  # type: ignore[arg-type]

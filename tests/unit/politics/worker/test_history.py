@@ -72,6 +72,17 @@ def test_each_retry_of_a_job_is_an_entry(fake):
     assert {run.tick.isoformat() for run in run_history("shop/bill", store=STORE)} == {"2030-01-01T00:01:00+00:00"}
 
 
+def test_schedulers_name_gives_the_runs_of_all_its_jobs(fake):
+    jobs = Scheduler("shop", store=STORE)
+    jobs.cron("1,3 0 * * *", name="bill")(lambda _term: None)
+    jobs.cron("2 0 * * *", name="mail")(lambda _term: None)
+    fake.two_workers(jobs)
+    fake.clock.advance(200)
+    runs = [(run.group, run.tick.minute) for run in run_history("shop", store=STORE)]
+    assert runs == [("shop/bill", 3), ("shop/mail", 2), ("shop/bill", 1)]
+    assert run_history("sho", store=STORE) == []
+
+
 def test_unlimited_retries_are_not_mistaken_for_crashes(fake):
     class Flaky(TokenWorker):
         group, iteration_length, on_error = "flaky", 600, "retry"
