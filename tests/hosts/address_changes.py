@@ -42,9 +42,9 @@ with Registry(timeout=2.0) as registry:
         print(flush=True)
 """
 STEPS = (
-    ["address add 10.1.0.1/24 dev eth0", "route add 10.2.0.0/24 dev eth0"],
-    ["address flush dev eth0", "address add fd00::1/64 dev eth0 nodad"],
-    ["address flush dev eth0", "address add 10.3.0.1/32 dev eth0", "route add 10.2.0.0/24 dev eth0"],
+    ["address add 198.51.100.1/26 dev eth0", "route add 198.51.100.64/26 dev eth0"],
+    ["address flush dev eth0", "address add 2001:db8:1::1/64 dev eth0 nodad"],
+    ["address flush dev eth0", "address add 198.51.100.129/32 dev eth0", "route add 198.51.100.64/26 dev eth0"],
     [
         "link delete eth0",
         *(
@@ -53,21 +53,21 @@ STEPS = (
             for command in (
                 f"link add docker{number} type bridge",
                 f"link set docker{number} up",
-                f"address add 172.{number}.0.1/16 dev docker{number}",
+                f"address add 198.18.{number}.1/24 dev docker{number}",
             )
         ),
         "link add eth0 type veth peer name eth0 netns two",
         "link set eth0 up",
-        "address add 10.4.0.1/24 dev eth0",
-        "route add 10.2.0.0/24 dev eth0",
+        "address add 198.51.100.193/26 dev eth0",
+        "route add 198.51.100.64/26 dev eth0",
     ],
 )
 """The changes on host `one`: DHCP, IPv6 only, a separate subnet, and a recreated interface."""
 NEIGHBOUR_SETUP = [
     "link set eth0 up",
-    "address add 10.2.0.1/24 dev eth0",
-    "address add fd00::2/64 dev eth0 nodad",
-    "route add 10.0.0.0/8 dev eth0",
+    "address add 198.51.100.65/26 dev eth0",
+    "address add 2001:db8:1::2/64 dev eth0 nodad",
+    "route add 198.51.100.0/24 dev eth0",
 ]
 
 
@@ -109,7 +109,7 @@ def main() -> None:
         ip("one", *step)
         if "link delete eth0" in step:
             ip("two", *NEIGHBOUR_SETUP)
-        found.append(next(each for each in seen if each[0].startswith(("10.", "fd")) and each not in found))
+        found.append(next(each for each in seen if each[0].startswith(("198.51.100.", "2001:")) and each not in found))
         print(found[-1][0], file=caller.stdin, flush=True)
         assert caller.stdout.readline() == "\n"
     for process in (one, two, provider, caller):

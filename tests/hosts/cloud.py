@@ -59,12 +59,12 @@ def main() -> None:
     subprocess.run("mount -t tmpfs none /run && mkdir /run/netns", shell=True, check=True)
     Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
     ip("", "link set lo up")
-    for number, host in enumerate(("one", "two"), 1):
+    for host, subnet in (("one", "198.51.100"), ("two", "203.0.113")):
         ip("", f"netns add {host}", f"link add {host} type veth peer name eth0 netns {host}", f"link set {host} up")
-        ip("", f"address add 10.{number}.0.1/24 dev {host}")
-        ip(host, "link set lo up", "link set eth0 up", f"address add 10.{number}.0.2/24 dev eth0")
-        ip(host, f"route add default via 10.{number}.0.1")
-    with Memcached(host="10.1.0.1") as memcached:
+        ip("", f"address add {subnet}.1/24 dev {host}")
+        ip(host, "link set lo up", "link set eth0 up", f"address add {subnet}.2/24 dev eth0")
+        ip(host, f"route add default via {subnet}.1")
+    with Memcached(host="198.51.100.1") as memcached:
         store = "--store", memcached.url
         provider = python("one", "-c", PROVIDER, memcached.url)
         called = python("two", "-c", CALLER, memcached.url).communicate()[0].strip()

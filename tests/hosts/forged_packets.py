@@ -8,7 +8,7 @@ from tests.hosts.network import Network
 from tests.hosts.services import line
 from tests.support.harness import ROOT
 
-ROUTED_ADDRESS = "10.99.0.1"
+ROUTED_ADDRESS = "203.0.113.1"
 """An address that the receiving host reaches only through a router."""
 VICTIM = """
 import json, sys
@@ -20,23 +20,23 @@ def listen(interfaces):
     seen = heard[",".join(interfaces or ["all"])] = set()
     beacon.browse("forged", lambda change, sighting: seen.add(sighting.properties["by"]))
     return beacon
-beacons = [listen(each) for each in (None, ["10.77.0.2"], ["127.0.0.1"])]
+beacons = [listen(each) for each in (None, ["198.51.100.2"], ["127.0.0.1"])]
 print("listening", flush=True)
 sys.stdin.readline()
-beacons.append(Beacon(["127.0.0.1", "10.77.0.2"]).start())
+beacons.append(Beacon(["127.0.0.1", "198.51.100.2"]).start())
 beacons[-1].announce("forged", {"by": "the last"})
-near = "10.77.0.1 to 224.0.0.251"  # takes another path than the last announcement, so it may be slower
-until(lambda: all("the last" in seen for seen in heard.values()) and near in heard["all"] & heard["10.77.0.2"])
+near = "198.51.100.1 to 224.0.0.251"  # takes another path than the last announcement, so it may be slower
+until(lambda: all("the last" in seen for seen in heard.values()) and near in heard["all"] & heard["198.51.100.2"])
 print(json.dumps({name: sorted(seen) for name, seen in heard.items()}), flush=True)
 """
 FORGER = """
 import secrets, socket, sys
 from tests.support.packets import announcement, packet, sender
 for number in range(10):
-    for source in ("10.77.0.1", sys.argv[1]):
-        for target in ("224.0.0.251", "10.77.0.2"):
+    for source in ("198.51.100.1", sys.argv[1]):
+        for target in ("224.0.0.251", "198.51.100.2"):
             text = announcement("forged-" + secrets.token_hex(8), {"by": f"{source} to {target}"}, address=source)
-            with sender("10.77.0.1") as sock:
+            with sender("198.51.100.1") as sock:
                 sock.bind((source, 0))
                 sock.sendto(packet([text]), (target, 5353))
 """

@@ -46,7 +46,7 @@ def main(*released):
     network = Network(random.Random(1))
     one, two = network.add("one"), network.add("two")
     network.start()
-    for command in ("link add docker0 up type bridge", "address add 198.51.100.1/24 dev docker0"):
+    for command in ("link add docker0 up type bridge", "address add 203.0.113.1/24 dev docker0"):
         subprocess.run([*one.within, "ip", *command.split()], check=True)
     start_avahi(two)
     start(two, "avahi-publish", "--service", "Printer", "_ipp._tcp", "631", "rp=ipp/print")

@@ -14,9 +14,9 @@ from tests.support.processes import ROOT
 
 WIRES = [f"link add eth{number} type veth peer name eth0 netns {name}" for number, name in ((1, "one"), (2, "two"))]
 NETWORKS = {
-    "server": ["172.18.0.3/16 dev docker", "10.1.0.1/24 dev eth1", "10.2.0.1/24 dev eth2"],
-    "one": ["172.18.0.5/16 dev docker", "10.1.0.2/24 dev eth0"],
-    "two": ["10.2.0.2/24 dev eth0"],
+    "server": ["198.18.0.3/16 dev docker", "198.51.100.1/24 dev eth1", "203.0.113.1/24 dev eth2"],
+    "one": ["198.18.0.5/16 dev docker", "198.51.100.2/24 dev eth0"],
+    "two": ["203.0.113.2/24 dev eth0"],
 }
 SERVER = """
 import sys
@@ -58,7 +58,7 @@ def main() -> None:
     ip("server", *WIRES, "link set eth1 up", "link set eth2 up", "route add default dev docker")
     for host, addresses in NETWORKS.items():
         ip(host, *(["link set eth0 up"] if host != "server" else []), *(f"address add {each}" for each in addresses))
-    ip("one", "route add unreachable 172.18.0.3")
+    ip("one", "route add unreachable 198.18.0.3")
     with tempfile.TemporaryDirectory() as folder:
         store = f"sqlite:///{folder}/store.db"
         server = start("server", SERVER, store)

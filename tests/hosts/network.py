@@ -3,6 +3,8 @@
 Everything lives in the namespaces of one process, started with the `INSIDE` prefix. When that process exits for any
 reason, the kernel kills its descendants and removes the hosts, links and mounts. The namespace names are private, so
 any number of networks can run concurrently. Root is not required where user namespaces are enabled.
+
+No host is on 192.0.2.0/24, because discovery finds the default route by looking up the route to 192.0.2.1.
 """
 
 import contextlib
@@ -95,11 +97,11 @@ class Network:
         subprocess.run(["sh", "-c", _PRIVATE], check=True)
 
     def add(self, name: str) -> Host:
-        """Add a host, with addresses counting from 10.77.0.1. Add all hosts before calling `start`."""
+        """Add a host, with addresses counting from 198.51.100.1. Add all hosts before calling `start`."""
         number = len(self.hosts) + 1
         _ip(f"netns add {name}")
         _ip(f"link add name {name} type veth peer name eth0 address {_mac(number).hex(':')} netns {name}")
-        _ip(f"-n {name} address add 10.77.0.{number}/24 dev eth0")
+        _ip(f"-n {name} address add 198.51.100.{number}/24 dev eth0")
         for link in (f"-n {name} link set lo", f"-n {name} link set eth0", f"link set {name}"):
             _ip(f"{link} up")
         port = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
@@ -109,18 +111,19 @@ class Network:
         self._ports.register(port, selectors.EVENT_READ, name)
         for other in self.hosts:
             self._wires |= {(name, other): Wire(), (other, name): Wire()}
-        self.hosts[name] = Host(name, f"10.77.0.{number}", port)
+        self.hosts[name] = Host(name, f"198.51.100.{number}", port)
         return self.hosts[name]
 
     def connect(self, name: str) -> str:
         """Link this process directly to a host, bypassing the switch. Return the host's address on that link."""
         number = list(self.hosts).index(name) + 1
+        subnet = 4 * number
         _ip(f"link add name own{number} type veth peer name own netns {name}")
-        _ip(f"-n {name} address add 10.78.{number}.1/24 dev own")
-        _ip(f"address add 10.78.{number}.2/24 dev own{number}")
+        _ip(f"-n {name} address add 203.0.113.{subnet + 1}/30 dev own")
+        _ip(f"address add 203.0.113.{subnet + 2}/30 dev own{number}")
         for link in ("link set lo", f"link set own{number}", f"-n {name} link set own"):
             _ip(f"{link} up")
-        return f"10.78.{number}.1"
+        return f"203.0.113.{subnet + 1}"
 
     def wire(self, source: str, target: str) -> Wire:
         """Return the link in one direction, whose attributes inject faults."""

@@ -8,6 +8,6 @@ from tests.hosts.network import inside
 def test_host_is_discovered_and_called_at_its_current_address() -> None:
     """Covers no initial address, IPv6 only, no common subnet, and thirty interfaces."""
     sightings = json.loads(inside("tests.hosts.address_changes"))
-    assert [source for source, *_ in sightings] == ["10.1.0.1", "fd00::1", "10.3.0.1", "10.4.0.1"]
-    assert [advertised for _, *advertised in sightings[:3]] == [["10.1.0.1"], ["fd00::1"], ["10.3.0.1"]]
+    assert [source for source, *_ in sightings] == ["198.51.100.1", "2001:db8:1::1", "198.51.100.129", "198.51.100.193"]
+    assert [advertised for _, *advertised in sightings[:3]] == [["198.51.100.1"], ["2001:db8:1::1"], ["198.51.100.129"]]
     assert not [address for _, *advertised in sightings for address in advertised if address.startswith("127.")]

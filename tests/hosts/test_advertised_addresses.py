@@ -8,8 +8,8 @@ from tests.hosts.network import inside
 def test_route_to_the_store_is_advertised_first_and_container_bridges_never() -> None:
     """Without a store, the default route's address comes first."""
     alone, with_a_store, with_a_container = json.loads(inside("tests.hosts.advertised_addresses"))
-    assert alone == ["10.0.2.15", "192.168.56.11"]
-    assert with_a_store == ["192.168.56.11", "10.0.2.15"]
+    assert alone == ["198.51.100.15", "203.0.113.11"]
+    assert with_a_store == ["203.0.113.11", "198.51.100.15"]
     assert with_a_container == alone
 
 

@@ -14,6 +14,6 @@ def test_avahi_and_zeroconf_list_a_service_until_it_stops() -> None:
     assert re.sub(r"\\(\d{3})", lambda escaped: chr(int(escaped[1])), seen["name"]) == name
     assert seen["added"] == f"{name}._politics._tcp.local."
     assert re.fullmatch(re.escape(host[:50]) + r"-[0-9a-f]{8}\.local", seen["host"])
-    assert (seen["address"], seen["port"]) == ("10.77.0.1", seen["served"])
+    assert (seen["address"], seen["port"]) == ("198.51.100.1", seen["served"])
     assert seen["listed"] == 1
     assert max(seen["gone"].values()) < 30, seen

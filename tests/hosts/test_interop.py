@@ -9,6 +9,6 @@ from tests.released import unpack
 def test_avahi_and_released_versions_interoperate_in_both_directions(tmp_path):
     released = [str(unpack(commit, tmp_path / commit)) for commit in ("f83f0f4", "5d01fb4")]
     seen = json.loads(inside("tests.hosts.interop", *released))
-    assert seen["avahi"] == ["10.77.0.1", "8080", '"path=/"']  # not the address of the host's other interface
-    assert seen["browsed"] == "Printer 10.77.0.2 631 ipp/print"
+    assert seen["avahi"] == ["198.51.100.1", "8080", '"path=/"']  # not the address of the host's other interface
+    assert seen["browsed"] == "Printer 198.51.100.2 631 ipp/print"
     assert seen["events"] == [["added 0", "changed 1", "removed 1"]] * 8

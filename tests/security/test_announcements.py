@@ -24,8 +24,8 @@ QUERY = b"\0\0\0\1\0\0\0\0\0\0\x09_politics\x04_tcp\x05local\0\0\x0c\0\1"
 def test_beacon_ignores_unicast_and_other_interfaces() -> None:
     """Multicast on the link is accepted from any source address. Unicast could have been routed, so it is not."""
     heard = json.loads(inside("tests.hosts.forged_packets"))
-    near = ["10.77.0.1 to 224.0.0.251", "10.99.0.1 to 224.0.0.251", "the last"]
-    assert heard == {"all": near, "10.77.0.2": near, "127.0.0.1": ["the last"]}
+    near = ["198.51.100.1 to 224.0.0.251", "203.0.113.1 to 224.0.0.251", "the last"]
+    assert heard == {"all": near, "198.51.100.2": near, "127.0.0.1": ["the last"]}
 
 
 def test_unicast_replies_are_rate_limited() -> None:

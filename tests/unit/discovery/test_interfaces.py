@@ -17,10 +17,10 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
 
     adapters = [
         adapter("lo", 1, ("127.0.0.1", 8), (("::1", 0, 0), 128)),
-        adapter("eth0", 2, ("10.0.0.5", 24), (("fd00::5", 0, 0), 64), (("fe80::1", 0, 2), 64)),
-        adapter("eth0:1", 2, ("192.168.7.5", 32)),
+        adapter("eth0", 2, ("192.0.2.5", 24), (("2001:db8::5", 0, 0), 64), (("fe80::1", 0, 2), 64)),
+        adapter("eth0:1", 2, ("198.51.100.5", 32)),
         adapter("tun0", 3, (("fe80::1", 0, 3), 64)),
-        adapter("gone", None, ("10.9.9.9", 24)),
+        adapter("gone", None, ("203.0.113.9", 24)),
         adapter("bare", 4),
     ]
     monkeypatch.setattr(ifaddr, "get_adapters", lambda: adapters)
@@ -35,7 +35,7 @@ def found(*chosen: str) -> dict[str, list[str]]:
 def test_aliases_are_merged_and_addressless_interfaces_dropped() -> None:
     assert found() == {
         "lo": ["127.0.0.1/8", "::1/128"],
-        "eth0": ["10.0.0.5/24", "fd00::5/64", "fe80::1/64", "192.168.7.5/32"],
+        "eth0": ["192.0.2.5/24", "2001:db8::5/64", "fe80::1/64", "198.51.100.5/32"],
         "tun0": ["fe80::1/64"],
     }
     assert [each.number for each in interfaces()] == [1, 2, 3]
@@ -44,15 +44,15 @@ def test_aliases_are_merged_and_addressless_interfaces_dropped() -> None:
 @pytest.mark.parametrize(
     ("chosen", "left"),
     [
-        (["10.0.0.5"], {"eth0": ["10.0.0.5/24"]}),
-        (["192.168.7.5", "::1"], {"lo": ["::1/128"], "eth0": ["192.168.7.5/32"]}),
-        (["FD00:0::5"], {"eth0": ["fd00::5/64"]}),
+        (["192.0.2.5"], {"eth0": ["192.0.2.5/24"]}),
+        (["198.51.100.5", "::1"], {"lo": ["::1/128"], "eth0": ["198.51.100.5/32"]}),
+        (["2001:DB8:0::5"], {"eth0": ["2001:db8::5/64"]}),
         (["fe80::1"], {"eth0": ["fe80::1/64"], "tun0": ["fe80::1/64"]}),
         (["fe80::1%eth0"], {"eth0": ["fe80::1/64"]}),
         (["fe80::1%3"], {"tun0": ["fe80::1/64"]}),
-        (["eth0"], {"eth0": ["10.0.0.5/24", "fd00::5/64", "fe80::1/64", "192.168.7.5/32"]}),
-        (["192.168.0.0/16", "fd00::/8"], {"eth0": ["fd00::5/64", "192.168.7.5/32"]}),
-        (["203.0.113.1", "eth9", "10.0.0.0/33", ""], {}),
+        (["eth0"], {"eth0": ["192.0.2.5/24", "2001:db8::5/64", "fe80::1/64", "198.51.100.5/32"]}),
+        (["198.51.100.0/24", "2001:db8::/32"], {"eth0": ["2001:db8::5/64", "198.51.100.5/32"]}),
+        (["203.0.113.1", "eth9", "192.0.2.0/33", ""], {}),
     ],
 )
 def test_selectors_match_names_networks_and_addresses(chosen: list[str], left: dict[str, list[str]]) -> None:

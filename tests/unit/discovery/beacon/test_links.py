@@ -9,7 +9,7 @@ from discovery.interfaces import Interface
 
 LO = "127.0.0.1/8 ::1/128"
 
-KUBERNETES = " ".join(f"10.96.0.{number}/32" for number in range(1, 200))
+KUBERNETES = " ".join(f"198.18.0.{number}/32" for number in range(1, 200))
 
 
 def machine(*interfaces: str) -> list[Interface]:
@@ -29,13 +29,14 @@ def shown(used: list[MdnsLink]) -> list[str]:
     [
         ([LO], ["0/4"], ["127.0.0.1"]),
         (["::1/128"], ["0/6"], ["::1"]),
-        ([LO, "10.0.0.1/24 fe80::1/64"], ["1/4", "0/4"], ["10.0.0.1"]),
-        ([LO, "fd00::1/64 10.0.0.1/24 fe80::1/64"], ["1/4", "1/6", "0/4"], ["10.0.0.1", "fd00::1"]),
-        ([LO, "fd00::1/64 fe80::1/64"], ["1/6", "0/4"], ["fd00::1"]),
+        ([LO, "192.0.2.1/24 fe80::1/64"], ["1/4", "0/4"], ["192.0.2.1"]),
+        ([LO, "2001:db8::1/64 192.0.2.1/24 fe80::1/64"], ["1/4", "1/6", "0/4"], ["192.0.2.1", "2001:db8::1"]),
+        ([LO, "2001:db8::1/64 fe80::1/64"], ["1/6", "0/4"], ["2001:db8::1"]),
         ([LO, "fe80::1/64"], ["1/6", "0/4"], []),
-        ([LO, "10.0.0.1/24", *["fe80::1/64"] * 99, "172.1.0.1/16"], ["1/4", "101/4", "0/4"], ["10.0.0.1", "172.1.0.1"]),
-        (["127.0.0.1/8 10.9.9.9/32", "10.0.0.1/31"], ["1/4", "0/4"], ["10.0.0.1", "10.9.9.9"]),
-        ([LO, KUBERNETES, "10.0.0.1/24"], ["1/4", "2/4", "0/4"], ["10.96.0.1", "10.0.0.1"]),
+        ([LO, "192.0.2.1/24", *["fe80::1/64"] * 99, "198.51.100.1/24"], ["1/4", "101/4", "0/4"],
+         ["192.0.2.1", "198.51.100.1"]),
+        (["127.0.0.1/8 203.0.113.9/32", "192.0.2.1/31"], ["1/4", "0/4"], ["192.0.2.1", "203.0.113.9"]),
+        ([LO, KUBERNETES, "192.0.2.1/24"], ["1/4", "2/4", "0/4"], ["198.18.0.1", "192.0.2.1"]),
         ([], [], []),
     ],
     ids=["loopback", "IPv6 loopback", "IPv4", "both", "IPv6", "IPv6 without a router", "containers",
@@ -48,19 +49,19 @@ def test_selected_links_and_advertised_addresses(interfaces: list[str], used: li
 
 
 def test_new_kubernetes_service_address_does_not_change_the_links() -> None:
-    assert select_links(machine(LO, KUBERNETES)) == select_links(machine(LO, f"{KUBERNETES} 10.96.1.1/32"))
+    assert select_links(machine(LO, KUBERNETES)) == select_links(machine(LO, f"{KUBERNETES} 198.18.1.1/32"))
 
 
 def test_explicitly_chosen_interfaces_are_all_used() -> None:
-    assert shown(select_links(machine("::1/128", "10.0.0.1/24", "fe80::1/64"), chosen=True)) == ["1/4", "2/6", "0/6"]
+    assert shown(select_links(machine("::1/128", "192.0.2.1/24", "fe80::1/64"), chosen=True)) == ["1/4", "2/6", "0/6"]
 
 
 @pytest.mark.parametrize(
     ("addresses", "source_addresses"),
     [
-        ("10.0.0.1/24 10.0.0.2/24", ["10.0.0.2"]),
-        ("10.0.0.1/24 192.168.1.1/24 10.9.9.9/32", ["10.0.0.1", "192.168.1.1"]),
-        (" ".join(f"10.0.{number}.1/32" for number in range(200)), ["10.0.0.1"]),
+        ("192.0.2.1/24 192.0.2.2/24", ["192.0.2.2"]),
+        ("192.0.2.1/24 198.51.100.1/24 203.0.113.9/32", ["192.0.2.1", "198.51.100.1"]),
+        (" ".join(f"198.18.{number}.1/32" for number in range(200)), ["198.18.0.1"]),
     ],
 )
 def test_one_source_address_per_network(addresses: str, source_addresses: list[str]) -> None:
