@@ -29,10 +29,10 @@ with Registry("shop", heartbeat=20) as registry:  # the announcement expires aft
 ZEROCONF_BROWSER = """
 import threading
 from zeroconf import ServiceBrowser, ServiceStateChange, Zeroconf
-def told(zeroconf, service_type, name, state_change):
+def on_change(zeroconf, service_type, name, state_change):
     print(state_change.name, name, flush=True)
 network = Zeroconf()
-ServiceBrowser(network, "_politics._tcp.local.", handlers=[told])
+ServiceBrowser(network, "_politics._tcp.local.", handlers=[on_change])
 threading.Event().wait()
 """
 

@@ -67,8 +67,8 @@ from tests.hosts.cluster import Cluster
 from tests.hosts.faults import faults
 from tests.hosts.kinds import KINDS
 from tests.hosts.network import INSIDE, require
-from tests.hosts.prefork import Nursery
-from tests.hosts.report import BOUND, SEVERAL, TTL, Injection, study
+from tests.hosts.prefork import ForkServer
+from tests.hosts.report import MAX_GAP_SECONDS, OVERLAPPING, TTL, Injection, analyze
 from tests.support.harness import ROOT
 from tests.support.programs.token_worker import Diary, now
 from tests.support.waiting import DEADLINE, SOON, until
@@ -82,34 +82,36 @@ SHORT_FAULT_SECONDS = 1.2 * TTL
 class Chaos:
     """Injects faults into a cluster, one or two at a time, and waits for a leader after each."""
 
-    def __init__(self, cluster: Cluster, rng: random.Random, over: threading.Event) -> None:
-        self.cluster, self.rng, self.over = cluster, rng, over
+    def __init__(self, cluster: Cluster, rng: random.Random, stopping: threading.Event) -> None:
+        self.cluster, self.rng, self.stopping = cluster, rng, stopping
         self.faults = faults(cluster.kind)
         self.injections: list[Injection] = []
-        self.beats: list[float] = []
+        self.probe_times: list[float] = []
 
     def probe_store(self) -> None:
         """Record each time the store responds to this process, which also runs the switch. Gaps reveal stalls."""
         while True:
             if self.cluster.servers[0].answers():
-                self.beats.append(now())
+                self.probe_times.append(now())
             threading.Event().wait(TTL / 20)
 
     def inject(self, kind: str, *kinds: str, hold: Callable[[], object]) -> Injection:
         """Inject the faults one after another, repair them when `hold` returns, and wait for a leader."""
-        began = now()
+        started_at = now()
         with contextlib.ExitStack() as active:
             active.enter_context(self.apply(kind))
             for other in kinds:
-                self.over.wait(self.rng.uniform(0, TTL))
+                self.stopping.wait(self.rng.uniform(0, TTL))
                 active.enter_context(self.apply(other))
             hold()
         fault = self.faults[kind]
-        amnesia = fault.amnesia or (bool(kinds) and self.cluster.kind.forgets)
-        spared = fault.spares and not kinds
-        injection = Injection(SEVERAL if kinds else kind, began, now(), fault.hides, amnesia, spared)
+        loses_history = fault.loses_history or (bool(kinds) and self.cluster.kind.volatile)
+        tolerated = fault.tolerated and not kinds
+        injection = Injection(
+            OVERLAPPING if kinds else kind, started_at, now(), fault.store_outage, loses_history, tolerated
+        )
         self.injections.append(injection)
-        until(lambda: self.cluster.led_since(injection.ended), f"a leader after {kind} {' '.join(kinds)}")
+        until(lambda: self.cluster.has_leader_since(injection.ended_at), f"a leader after {kind} {' '.join(kinds)}")
         return injection
 
     @contextlib.contextmanager
@@ -123,29 +125,29 @@ class Chaos:
 
     def rounds(self, seconds: float) -> None:
         """Inject every kind of fault in random order for `seconds`. One in three overlaps with another fault."""
-        end, bag = now() + seconds, list[str]()
-        while now() < end and not self.over.is_set():
-            if not bag:
-                bag = self.rng.sample(sorted(self.faults), len(self.faults))
-            kind = bag.pop()
+        end, remaining = now() + seconds, list[str]()
+        while now() < end and not self.stopping.is_set():
+            if not remaining:
+                remaining = self.rng.sample(sorted(self.faults), len(self.faults))
+            kind = remaining.pop()
             store = self.faults[kind].store
             others = [name for name, other in self.faults.items() if name != kind and not (store and other.store)]
             overlapping = [self.rng.choice(others)] if self.rng.random() < 1 / 3 else []
-            self.inject(kind, *overlapping, hold=partial(self.over.wait, self.rng.uniform(0, 2.5 * TTL)))
+            self.inject(kind, *overlapping, hold=partial(self.stopping.wait, self.rng.uniform(0, 2.5 * TTL)))
             # Let the workers notice the recovery: a pending store call may take half a second to time out.
-            self.over.wait(self.rng.uniform(0.6, 1.2))
+            self.stopping.wait(self.rng.uniform(0.6, 1.2))
 
 
 def inside(directory: Path, seed: int, minutes: float, store: str) -> int:
     """Run the cluster inside the namespaces. Closing stdin ends the run early."""
-    nursery = Nursery()
-    rng, over, lines = random.Random(seed), threading.Event(), queue.SimpleQueue[str]()
+    fork_server = ForkServer()
+    rng, stopping, lines = random.Random(seed), threading.Event(), queue.SimpleQueue[str]()
 
     def listen() -> None:
         for line in sys.stdin:
             lines.put(line.strip())
         lines.put("")
-        over.set()
+        stopping.set()
 
     threading.Thread(target=listen, daemon=True).start()
     options = {
@@ -154,10 +156,10 @@ def inside(directory: Path, seed: int, minutes: float, store: str) -> int:
         "sticky": rng.random() < 0.5 if minutes else True,
         "on_failover": rng.choice(["rerun", "skip"]) if minutes else "rerun",
     }
-    trouble = []
+    errors = []
     (directory / "effects").touch()
-    with Cluster(directory, rng, KINDS[store], nursery, **options) as cluster:
-        chaos = Chaos(cluster, rng, over)
+    with Cluster(directory, rng, KINDS[store], fork_server, **options) as cluster:
+        chaos = Chaos(cluster, rng, stopping)
         try:
             if minutes:
                 chaos.rounds(60 * minutes)
@@ -167,10 +169,10 @@ def inside(directory: Path, seed: int, minutes: float, store: str) -> int:
                 for line in iter(lines.get, ""):
                     inject_and_report(chaos, line)
         except (AssertionError, OSError, subprocess.TimeoutExpired) as exc:
-            trouble.append(f"{type(exc).__name__}: {exc}")
-    report = study(cluster.events, chaos.injections)
-    report.trouble += trouble
-    report.left_behind += cluster.left
+            errors.append(f"{type(exc).__name__}: {exc}")
+    report = analyze(cluster.events, chaos.injections)
+    report.errors += errors
+    report.left_behind += cluster.surviving_processes
     fences = [int(line.split()[0]) for line in (directory / "effects").open()]
     if fences != sorted(fences):
         report.overlaps.append("a write was accepted after one with a higher fencing token")
@@ -188,29 +190,31 @@ def inject_and_report(chaos: Chaos, kind: str) -> None:
     must cause a failover lasts until there is a new leader.
     """
     since = now()
-    until(lambda: chaos.cluster.led_since(since), "a renewal")
-    leader, fence, moves = chaos.cluster.worker, chaos.cluster.fence, chaos.faults[kind].moves
-    hold: Callable[[], object] = partial(chaos.over.wait, LONG_FAULT_SECONDS if moves is None else SHORT_FAULT_SECONDS)
-    if moves:
+    until(lambda: chaos.cluster.has_leader_since(since), "a renewal")
+    leader, fence, fails_over = chaos.cluster.worker, chaos.cluster.fence, chaos.faults[kind].fails_over
+    hold: Callable[[], object] = partial(
+        chaos.stopping.wait, LONG_FAULT_SECONDS if fails_over is None else SHORT_FAULT_SECONDS
+    )
+    if fails_over:
         hold = partial(until, lambda: chaos.cluster.leader() and chaos.cluster.fence != fence, "a successor")
     injection = chaos.inject(kind, hold=hold)
-    report = study(chaos.cluster.events, [injection], BOUND + SOON)
-    moved = chaos.cluster.fence != fence
+    report = analyze(chaos.cluster.events, [injection], MAX_GAP_SECONDS + SOON)
+    failed_over = chaos.cluster.fence != fence
     # The leader logs a claim every 20 ms. A long gap means that the host stalled the leader, the store or this process.
     events = [event for event in chaos.cluster.events if event["t"] > since]
     claims = [event["t"] for event in events if event.get("fence") == fence]
-    beats = [beat for beat in chaos.beats if beat > since]
+    probe_times = [probed for probed in chaos.probe_times if probed > since]
     stalled = any(
-        later - earlier > TTL / 4 for times in (claims, beats) for earlier, later in itertools.pairwise(times)
+        later - earlier > TTL / 4 for times in (claims, probe_times) for earlier, later in itertools.pairwise(times)
     )
     # A fault that the leader should survive never causes a timeout, so a timeout also means a stall.
     stalled |= any(event["who"] == leader and "timed out" in event.get("text", "") for event in events)
-    found = {"moved": moved, "stalled": stalled, "broken": report.broken, "late": report.late}
+    found = {"failed_over": failed_over, "stalled": stalled, "broken": report.broken, "late": report.late}
     print(json.dumps(found), flush=True)
 
 
 @contextlib.contextmanager
-def world(
+def start_run(
     seed: int, minutes: float = 0.0, keep: bool = False, store: str = "memcached"
 ) -> Iterator["subprocess.Popen[str]"]:
     """Start a run in new namespaces. It is killed when the block or this process exits.
@@ -256,7 +260,7 @@ def main() -> int:
         return inside(arguments.inside, arguments.seed, arguments.minutes, arguments.store)
     print(f"seed {arguments.seed}, {arguments.store}: about {arguments.minutes:g} minutes", flush=True)
     try:
-        with world(arguments.seed, arguments.minutes, arguments.keep, arguments.store) as process:
+        with start_run(arguments.seed, arguments.minutes, arguments.keep, arguments.store) as process:
             return process.wait()
     except KeyboardInterrupt:
         return 130

@@ -15,7 +15,7 @@ from typing import Any
 
 from tests.hosts.kinds import Kind
 from tests.hosts.network import Network
-from tests.hosts.prefork import Nursery, enter
+from tests.hosts.prefork import ForkServer, enter_namespace
 from tests.hosts.report import DRIFT, TTL
 from tests.support import warm
 from tests.support.harness import ROOT
@@ -29,10 +29,10 @@ CLAIM_FRESH_SECONDS = 0.15
 
 
 class Cluster:
-    """The hosts and their processes. On exit, workers stop gracefully and `left` lists any surviving processes."""
+    """The hosts and their processes. On exit, it stops them and lists any that remain in `surviving_processes`."""
 
-    def __init__(self, folder: Path, rng: random.Random, kind: Kind, nursery: Nursery, **options: Any) -> None:
-        self.rng, self.kind, self._nursery = rng, kind, nursery
+    def __init__(self, folder: Path, rng: random.Random, kind: Kind, fork_server: ForkServer, **options: Any) -> None:
+        self.rng, self.kind, self._fork_server = rng, kind, fork_server
         # The switch draws a random number per frame, so it needs a separate generator to keep the faults reproducible.
         self.network = Network(random.Random(rng.random()))
         hosts = [self.network.add(f"store{number or ''}") for number in range(kind.servers)]
@@ -41,13 +41,13 @@ class Cluster:
         direct_addresses = [self.network.connect(name) for name in self.stores]
         self.network.start()
         self.servers: list[Any] = []
-        for host, outside in zip(hosts, direct_addresses, strict=True):
+        for host, direct_address in zip(hosts, direct_addresses, strict=True):
             (place := folder / host.name).mkdir()
-            self.servers.append(kind.make(host.within, host.address, outside, place))
+            self.servers.append(kind.make(host.within, host.address, direct_address, place))
         self.diary = folder / "diary"
         self.diary.touch()
         self.events: list[dict[str, Any]] = []
-        self.left: list[str] = []
+        self.surviving_processes: list[str] = []
         self._file = self.diary.open("rb")
         self._rest = b""
         self._last: dict[str, Any] = {"t": 0.0, "who": "host1/0"}
@@ -73,12 +73,12 @@ class Cluster:
                 process.wait(DEADLINE)
         for server in self.servers:
             server.stop()
-        self._nursery.end()
+        self._fork_server.end()
         self.read()
         self._file.close()
         others = (int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdecimal())
         commands = (read_proc(Path(f"/proc/{pid}/cmdline")).replace("\0", " ") for pid in others if pid != os.getpid())
-        self.left = list(filter(None, commands))  # zombies have an empty command line
+        self.surviving_processes = list(filter(None, commands))  # zombies have an empty command line
 
     def start(self, *hosts: str) -> None:
         """Start a worker on each of these hosts that has none, and wait until all of them campaign."""
@@ -90,8 +90,8 @@ class Cluster:
             started.append(name := f"{host}/{self._started}")
             worker = [sys.executable, "-m", "tests.hosts.worker", str(self.diary), name, json.dumps(self._options)]
             environment = os.environ | {"POLITICS_INTERFACES": self.network.hosts[host].address}
-            there = functools.partial(enter, host)
-            self._processes[host] = warm.Popen(worker, cwd=ROOT, env=environment, preexec_fn=there)
+            enter_host = functools.partial(enter_namespace, host)
+            self._processes[host] = warm.Popen(worker, cwd=ROOT, env=environment, preexec_fn=enter_host)
         until(lambda: all(self.seen("log", who=name) for name in started), f"{started} to campaign")
 
     def alive(self, host: str) -> bool:
@@ -115,16 +115,16 @@ class Cluster:
         self.read()
         return self._last["who"].split("/")[0] if now() - self._last["t"] < CLAIM_FRESH_SECONDS else None
 
-    def the_leader(self) -> str:
+    def latest_leader(self) -> str:
         """Return the host of the current or most recent leader."""
         return self.leader() or str(self._last["who"].split("/")[0])
 
-    def a_standby(self) -> str:
+    def random_standby(self) -> str:
         """Return a random host other than the leader's."""
-        leader = self.the_leader()
+        leader = self.latest_leader()
         return self.rng.choice([host for host in self.workers if host != leader])
 
-    def some_servers(self, number: int) -> list[Any]:
+    def random_servers(self, number: int) -> list[Any]:
         """Return a random sample of the store's servers."""
         return self.rng.sample(self.servers, number)
 
@@ -138,7 +138,7 @@ class Cluster:
         """The fencing token of the current or most recent leader."""
         return int(self._last["fence"])
 
-    def led_since(self, t: float) -> bool:
+    def has_leader_since(self, t: float) -> bool:
         """Return whether there is a leader whose lease was written after `t`."""
         return self.leader() is not None and self._last["until"] > t + TTL * (1 - DRIFT)
 
@@ -157,10 +157,12 @@ class Cluster:
                 self._last = event
 
     @contextlib.contextmanager
-    def worse(self, some: Sequence[str], others: Sequence[str], back: bool = True, **how: Any) -> Iterator[None]:
-        """Apply `Wire` settings to the links from `some` to `others`, and in reverse if `back` is set."""
+    def degrade_links(
+        self, some: Sequence[str], others: Sequence[str], both_ways: bool = True, **how: Any
+    ) -> Iterator[None]:
+        """Apply `Wire` settings to the links from `some` to `others`, and in reverse if `both_ways` is set."""
         pairs = list(itertools.product(some, others))
-        pairs += [(other, one) for one, other in pairs if back]
+        pairs += [(other, one) for one, other in pairs if both_ways]
         for pair in pairs:
             vars(self.network.wire(*pair)).update(how)
         try:

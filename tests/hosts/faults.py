@@ -20,31 +20,31 @@ class Fault:
 
     Attributes:
         inject: Returns the context manager that applies the fault.
-        moves: Whether the leader changes, or None if either outcome is valid.
-        hides: The store may be unavailable to all workers, so there may be no leader.
+        fails_over: Whether the leader changes, or None if either outcome is valid.
+        store_outage: The store may be unavailable to all workers, so there may be no leader.
         store: It targets a server or its data.
-        amnesia: The record and its leader may be lost together.
-        spares: It targets one of several servers, so the leader must be unaffected.
+        loses_history: The record and its leader may be lost together.
+        tolerated: It targets one of several servers, so the leader must be unaffected.
     """
 
     inject: Inject
-    moves: bool | None
-    hides: bool = False
+    fails_over: bool | None
+    store_outage: bool = False
     store: bool = False
-    amnesia: bool = False
-    spares: bool = False
+    loses_history: bool = False
+    tolerated: bool = False
 
 
 _ALL: dict[str, tuple[Fault, When]] = {}
 
 
 def fault(
-    *, moves: bool | None, when: When = lambda _: True, **more: bool
+    *, fails_over: bool | None, when: When = lambda _: True, **more: bool
 ) -> Callable[[Callable[[Cluster], Iterator[None]]], None]:
     """Register a fault for the stores that match `when`. Its name is the function's, with spaces."""
 
     def register(function: Callable[[Cluster], Iterator[None]]) -> None:
-        made = Fault(contextlib.contextmanager(function), moves, **more)
+        made = Fault(contextlib.contextmanager(function), fails_over, **more)
         _ALL[function.__name__.replace("_", " ")] = made, when
 
     return register
@@ -58,8 +58,8 @@ def faults(kind: Kind) -> dict[str, Fault]:
     found = {}
     for name, (entry, when) in _ALL.items():
         if when(kind):
-            if name == "server restarted" and not kind.quick:
-                entry = dataclasses.replace(entry, moves=None, hides=True)
+            if name == "server restarted" and not kind.restarts_quickly:
+                entry = dataclasses.replace(entry, fails_over=None, store_outage=True)
             found[name.replace("server", kind.server)] = entry
     return found
 
@@ -74,151 +74,151 @@ def has_one_server(kind: Kind) -> bool:
 
 def has_one_volatile_server(kind: Kind) -> bool:
     """Return whether the store is a single server without persistence."""
-    return kind.servers == 1 and kind.forgets
+    return kind.servers == 1 and kind.volatile
 
 
 def has_several_servers(kind: Kind) -> bool:
     return kind.servers > 1
 
 
-@fault(moves=True)
+@fault(fails_over=True)
 def leader_killed(cluster: Cluster) -> Iterator[None]:
-    host = cluster.the_leader()
+    host = cluster.latest_leader()
     cluster.signal(host, signal.SIGKILL)
     yield
     cluster.start(host)
 
 
-@fault(moves=False)
+@fault(fails_over=False)
 def standby_killed(cluster: Cluster) -> Iterator[None]:
-    host = cluster.a_standby()
+    host = cluster.random_standby()
     cluster.signal(host, signal.SIGKILL)
     yield
     cluster.start(host)
 
 
-@fault(moves=True)
+@fault(fails_over=True)
 def leader_terminated(cluster: Cluster) -> Iterator[None]:
-    host = cluster.the_leader()
+    host = cluster.latest_leader()
     process = cluster.signal(host, signal.SIGTERM)
     yield
     cluster.end(process)
     cluster.start(host)
 
 
-@fault(moves=True)
+@fault(fails_over=True)
 def leader_paused(cluster: Cluster) -> Iterator[None]:
-    host = cluster.the_leader()
+    host = cluster.latest_leader()
     cluster.signal(host, signal.SIGSTOP)
     yield
     cluster.signal(host, signal.SIGCONT)
 
 
-@fault(moves=False)
+@fault(fails_over=False)
 def standby_paused(cluster: Cluster) -> Iterator[None]:
-    host = cluster.a_standby()
+    host = cluster.random_standby()
     cluster.signal(host, signal.SIGSTOP)
     yield
     cluster.signal(host, signal.SIGCONT)
 
 
-@fault(moves=True, when=has_server)
+@fault(fails_over=True, when=has_server)
 def leader_cut_from_store(cluster: Cluster) -> Iterator[None]:
-    with cluster.worse([cluster.the_leader()], cluster.stores, cut=True):
+    with cluster.degrade_links([cluster.latest_leader()], cluster.stores, cut=True):
         yield
 
 
-@fault(moves=True, when=has_server)
+@fault(fails_over=True, when=has_server)
 def answers_to_the_leader_cut(cluster: Cluster) -> Iterator[None]:
     """The leader's writes are applied, but the responses are lost."""
-    with cluster.worse(cluster.stores, [cluster.the_leader()], back=False, cut=True):
+    with cluster.degrade_links(cluster.stores, [cluster.latest_leader()], both_ways=False, cut=True):
         yield
 
 
-@fault(moves=False, when=has_server)
+@fault(fails_over=False, when=has_server)
 def standby_cut_from_store(cluster: Cluster) -> Iterator[None]:
-    with cluster.worse([cluster.a_standby()], cluster.stores, cut=True):
+    with cluster.degrade_links([cluster.random_standby()], cluster.stores, cut=True):
         yield
 
 
-@fault(moves=False)
+@fault(fails_over=False)
 def leader_cut_from_standbys(cluster: Cluster) -> Iterator[None]:
-    leader = cluster.the_leader()
-    with cluster.worse([leader], [host for host in cluster.workers if host != leader], cut=True):
+    leader = cluster.latest_leader()
+    with cluster.degrade_links([leader], [host for host in cluster.workers if host != leader], cut=True):
         yield
 
 
-@fault(moves=None, hides=True, when=has_server)
+@fault(fails_over=None, store_outage=True, when=has_server)
 def everybody_cut_from_store(cluster: Cluster) -> Iterator[None]:
-    with cluster.worse(cluster.stores, cluster.workers, cut=True):
+    with cluster.degrade_links(cluster.stores, cluster.workers, cut=True):
         yield
 
 
-@fault(moves=False, when=has_server)
+@fault(fails_over=False, when=has_server)
 def packets_delayed(cluster: Cluster) -> Iterator[None]:
-    """By 50 to 150 ms each way."""
-    with cluster.worse(cluster.stores, cluster.workers, delay=0.1):
+    """Delay packets by 50 to 150 ms each way."""
+    with cluster.degrade_links(cluster.stores, cluster.workers, delay=0.1):
         yield
 
 
-@fault(moves=None, when=has_server)
+@fault(fails_over=None, when=has_server)
 def packets_lost(cluster: Cluster) -> Iterator[None]:
-    """One in ten, each way."""
-    with cluster.worse(cluster.stores, cluster.workers, loss=0.1):
+    """Drop one packet in ten, each way."""
+    with cluster.degrade_links(cluster.stores, cluster.workers, loss=0.1):
         yield
 
 
-@fault(moves=None, hides=True, when=has_server)
+@fault(fails_over=None, store_outage=True, when=has_server)
 def packets_held_up(cluster: Cluster) -> Iterator[None]:
-    """By 200 to 600 ms each way, so every response arrives after its timeout."""
-    with cluster.worse(cluster.stores, cluster.workers, delay=0.4):
+    """Delay packets by 200 to 600 ms each way, so every response arrives after its timeout."""
+    with cluster.degrade_links(cluster.stores, cluster.workers, delay=0.4):
         yield
 
 
-@fault(moves=None, hides=True, when=has_server)
+@fault(fails_over=None, store_outage=True, when=has_server)
 def most_packets_lost(cluster: Cluster) -> Iterator[None]:
-    """Half of them, each way, so an occasional call succeeds."""
-    with cluster.worse(cluster.stores, cluster.workers, loss=0.5):
+    """Drop half of the packets each way, so an occasional call succeeds."""
+    with cluster.degrade_links(cluster.stores, cluster.workers, loss=0.5):
         yield
 
 
-@fault(moves=False, when=has_one_server, store=True)
+@fault(fails_over=False, when=has_one_server, store=True)
 def server_restarted(cluster: Cluster) -> Iterator[None]:
     cluster.servers[0].restart()
     yield
 
 
-@fault(moves=None, when=has_one_server, hides=True, store=True)
+@fault(fails_over=None, when=has_one_server, store_outage=True, store=True)
 def server_down(cluster: Cluster) -> Iterator[None]:
     cluster.servers[0].stop()
     yield
     cluster.servers[0].start()
 
 
-@fault(moves=None, when=has_one_server, hides=True, store=True)
+@fault(fails_over=None, when=has_one_server, store_outage=True, store=True)
 def server_frozen(cluster: Cluster) -> Iterator[None]:
     cluster.servers[0].freeze()
     yield
     cluster.servers[0].thaw()
 
 
-@fault(moves=False, when=has_one_volatile_server, store=True)
+@fault(fails_over=False, when=has_one_volatile_server, store=True)
 def server_flushed(cluster: Cluster) -> Iterator[None]:
     cluster.servers[0].ask("flush_all")
     yield
 
 
-@fault(moves=False, when=has_one_volatile_server, store=True)
+@fault(fails_over=False, when=has_one_volatile_server, store=True)
 def server_filled(cluster: Cluster) -> Iterator[None]:
     """Fill the server until it evicts the record."""
     cluster.servers[0].evict(f"politics:{GROUP}")
     yield
 
 
-@fault(moves=True, when=has_one_volatile_server, store=True, amnesia=True)
+@fault(fails_over=True, when=has_one_volatile_server, store=True, loses_history=True)
 def leader_and_record_lost(cluster: Cluster) -> Iterator[None]:
-    """Both are lost together, as when they share a host."""
-    host = cluster.the_leader()
+    """Kill the leader together with a server, as when they share a host."""
+    host = cluster.latest_leader()
     cluster.signal(host, signal.SIGKILL)
     cluster.servers[0].restart()
     yield
@@ -228,45 +228,45 @@ def leader_and_record_lost(cluster: Cluster) -> Iterator[None]:
 # A quorum's leader must survive any failure of one of the three servers.
 
 
-@fault(moves=False, when=has_several_servers, store=True, spares=True)
+@fault(fails_over=False, when=has_several_servers, store=True, tolerated=True)
 def one_server_restarted(cluster: Cluster) -> Iterator[None]:
-    cluster.some_servers(1)[0].restart()
+    cluster.random_servers(1)[0].restart()
     yield
 
 
-@fault(moves=False, when=has_several_servers, store=True, spares=True)
+@fault(fails_over=False, when=has_several_servers, store=True, tolerated=True)
 def one_server_replaced(cluster: Cluster) -> Iterator[None]:
     """Kill one server, and later start an empty one in its place."""
-    (server,) = cluster.some_servers(1)
+    (server,) = cluster.random_servers(1)
     server.stop()
     yield
     server.start()
 
 
-@fault(moves=False, when=has_several_servers, store=True, spares=True)
+@fault(fails_over=False, when=has_several_servers, store=True, tolerated=True)
 def one_server_frozen(cluster: Cluster) -> Iterator[None]:
-    (server,) = cluster.some_servers(1)
+    (server,) = cluster.random_servers(1)
     server.freeze()
     yield
     server.thaw()
 
 
-@fault(moves=False, when=has_several_servers, store=True, spares=True)
+@fault(fails_over=False, when=has_several_servers, store=True, tolerated=True)
 def one_server_flushed(cluster: Cluster) -> Iterator[None]:
-    cluster.some_servers(1)[0].ask("flush_all")
+    cluster.random_servers(1)[0].ask("flush_all")
     yield
 
 
-@fault(moves=False, when=has_several_servers, store=True, spares=True)
+@fault(fails_over=False, when=has_several_servers, store=True, tolerated=True)
 def one_server_cut_off(cluster: Cluster) -> Iterator[None]:
-    with cluster.worse([cluster.rng.choice(cluster.stores)], cluster.workers, cut=True):
+    with cluster.degrade_links([cluster.rng.choice(cluster.stores)], cluster.workers, cut=True):
         yield
 
 
-@fault(moves=True, when=has_several_servers, store=True)
+@fault(fails_over=True, when=has_several_servers, store=True)
 def leader_and_one_server_lost(cluster: Cluster) -> Iterator[None]:
-    """Both are lost together, as when they share a host."""
-    host, (server,) = cluster.the_leader(), cluster.some_servers(1)
+    """Kill the leader together with a server, as when they share a host."""
+    host, (server,) = cluster.latest_leader(), cluster.random_servers(1)
     cluster.signal(host, signal.SIGKILL)
     server.stop()
     yield
@@ -274,15 +274,15 @@ def leader_and_one_server_lost(cluster: Cluster) -> Iterator[None]:
     cluster.start(host)
 
 
-@fault(moves=None, when=has_several_servers, hides=True, store=True)
+@fault(fails_over=None, when=has_several_servers, store_outage=True, store=True)
 def two_servers_cut_off(cluster: Cluster) -> Iterator[None]:
-    with cluster.worse(cluster.rng.sample(cluster.stores, 2), cluster.workers, cut=True):
+    with cluster.degrade_links(cluster.rng.sample(cluster.stores, 2), cluster.workers, cut=True):
         yield
 
 
-@fault(moves=None, when=has_several_servers, hides=True, store=True)
+@fault(fails_over=None, when=has_several_servers, store_outage=True, store=True)
 def two_servers_frozen(cluster: Cluster) -> Iterator[None]:
-    servers = cluster.some_servers(2)
+    servers = cluster.random_servers(2)
     for server in servers:
         server.freeze()
     yield
@@ -290,17 +290,17 @@ def two_servers_frozen(cluster: Cluster) -> Iterator[None]:
         server.thaw()
 
 
-@fault(moves=None, when=has_several_servers, hides=True, store=True, amnesia=True)
+@fault(fails_over=None, when=has_several_servers, store_outage=True, store=True, loses_history=True)
 def two_servers_restarted(cluster: Cluster) -> Iterator[None]:
     """A majority loses its data."""
-    for server in cluster.some_servers(2):
+    for server in cluster.random_servers(2):
         server.restart()
     yield
 
 
-@fault(moves=None, when=has_several_servers, hides=True, store=True, amnesia=True)
+@fault(fails_over=None, when=has_several_servers, store_outage=True, store=True, loses_history=True)
 def two_servers_replaced(cluster: Cluster) -> Iterator[None]:
-    servers = cluster.some_servers(2)
+    servers = cluster.random_servers(2)
     for server in servers:
         server.stop()
     yield

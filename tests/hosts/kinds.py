@@ -49,51 +49,48 @@ class Kind:
         make: Creates a server from its host's command prefix, its address for workers, its address for this process,
             and a data directory.
         servers: The number of servers, each on a separate host.
-        forgets: A server loses its data when killed, and can be flushed or forced to evict (memcached).
-        quick: A restart takes less than a lease, so the leader survives it.
+        volatile: A server loses its data when killed, and can be flushed or forced to evict (memcached).
+        restarts_quickly: A restart takes less than a lease, so the leader survives it.
     """
 
     server: str
     url: str
     make: Callable[[Sequence[str], str, str, Path], Server]
     servers: int = 1
-    forgets: bool = False
-    quick: bool = False
-
-    @property
-    def several(self) -> bool:
-        """Whether the store tolerates the loss of one server."""
-        return self.servers > 1
+    volatile: bool = False
+    restarts_quickly: bool = False
 
 
-def memcached(within: Sequence[str], address: str, outside: str, folder: Path) -> Memcached:
+def memcached(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Memcached:
     """Return a small memcached that evicts the oldest item first, regardless of reads."""
     small = ["-m", "2", "-o", "no_lru_maintainer,no_lru_crawler", "-u", "root"]
-    both = ["-l", address] if address != outside else []
-    return Memcached(*small, *both, host=outside, within=within)
+    both = ["-l", address] if address != direct_address else []
+    return Memcached(*small, *both, host=direct_address, within=within)
 
 
 class Program:
     """A server and its child processes. The `prepare` commands run once, before the first start."""
 
-    def __init__(self, within: Sequence[str], outside: str, port: int, command: list[str], *prepare: list[str]) -> None:
+    def __init__(
+        self, within: Sequence[str], direct_address: str, port: int, command: list[str], *prepare: list[str]
+    ) -> None:
         self.port = port
-        self._outside, self._command, self._prepare = outside, [*within, *command], prepare
+        self._direct_address, self._command, self._prepare = direct_address, [*within, *command], prepare
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         while self._prepare:
             subprocess.run(self._prepare[0], check=True, stdout=subprocess.DEVNULL)
             self._prepare = self._prepare[1:]
-        until(self._runs, f"a response from {' '.join(self._command)}")
+        until(self._is_listening, f"a response from {' '.join(self._command)}")
 
-    def _runs(self) -> bool:
+    def _is_listening(self) -> bool:
         # A server may exit when it finds the leftovers of a killed one, so start it again if needed.
         if self._process is None or self._process.poll() is not None:
             quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
             self._process = subprocess.Popen(self._command, cwd="/", **quiet)
         with contextlib.suppress(OSError):
-            socket.create_connection((self._outside, self.port), timeout=SOON).close()
+            socket.create_connection((self._direct_address, self.port), timeout=SOON).close()
             return True
         return False
 
@@ -115,12 +112,12 @@ class Program:
         self._signal(signal.SIGCONT)
 
     def _signal(self, number: signal.Signals) -> None:
-        for pid in family(self._process.pid) if self._process else ():
+        for pid in process_tree(self._process.pid) if self._process else ():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
 
 
-def family(pid: int) -> list[int]:
+def process_tree(pid: int) -> list[int]:
     """Return a process ID followed by the IDs of its descendants."""
     parents: dict[int, list[int]] = {}
     for file in Path("/proc").glob("[0-9]*/stat"):
@@ -140,15 +137,15 @@ def program(name: str, *folders: str | Path) -> str:
     return found
 
 
-def redis(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
+def redis(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Program:
     """Return a Redis that syncs every write to disk before responding."""
     port = free_port()
     kept = ["--save", "", "--appendonly", "yes", "--appendfsync", "always", "--dir", str(folder)]
-    open_to_all = ["--bind", *{address, outside}, "--protected-mode", "no"]
-    return Program(within, outside, port, [program("redis-server"), "--port", str(port), *open_to_all, *kept])
+    open_to_all = ["--bind", *{address, direct_address}, "--protected-mode", "no"]
+    return Program(within, direct_address, port, [program("redis-server"), "--port", str(port), *open_to_all, *kept])
 
 
-def postgresql(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
+def postgresql(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Program:
     """Return a PostgreSQL without authentication, run as an unprivileged user."""
     port, data = free_port(), str(folder / "data")
     binaries = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
@@ -161,16 +158,16 @@ def postgresql(within: Sequence[str], address: str, outside: str, folder: Path) 
     trust = ["sh", "-c", f"echo 'host all all all trust' >> {data}/pg_hba.conf"]
     settings = [
         f"port={port}",
-        f"listen_addresses={','.join({address, outside})}",
+        f"listen_addresses={','.join({address, direct_address})}",
         f"unix_socket_directories={folder}",
         "shared_buffers=16MB",
     ]
     command = [*user, program("postgres", *binaries), "-D", data]
     command += [part for each in settings for part in ("-c", each)]
-    return Program(within, outside, port, command, init, trust)
+    return Program(within, direct_address, port, command, init, trust)
 
 
-def mysql(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
+def mysql(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Program:
     """Return a MariaDB without passwords, run as an unprivileged user."""
     port, data, first = free_port(), folder / "data", folder / "first.sql"
     user = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"] if os.getuid() == 0 else []
@@ -183,37 +180,41 @@ def mysql(within: Sequence[str], address: str, outside: str, folder: Path) -> Pr
     both = [f"--datadir={data}", f"--tmpdir={folder}", "--innodb-log-file-size=8M", "--skip-name-resolve"]
     init = [*user, program("mariadb-install-db"), "--no-defaults", *both, "--skip-test-db"]
     command = [*user, program("mariadbd", "/usr/sbin"), "--no-defaults", *both, f"--port={port}"]
-    command += [f"--bind-address={','.join({address, outside})}", f"--socket={folder}/socket", f"--init-file={first}"]
-    return Program(within, outside, port, command, init)
+    command += [
+        f"--bind-address={','.join({address, direct_address})}",
+        f"--socket={folder}/socket",
+        f"--init-file={first}",
+    ]
+    return Program(within, direct_address, port, command, init)
 
 
-def etcd(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
+def etcd(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Program:
     """Return a single-member etcd cluster."""
     port = free_port()
-    client = ",".join({f"http://{address}:{port}", f"http://{outside}:{port}"})
+    client = ",".join({f"http://{address}:{port}", f"http://{direct_address}:{port}"})
     peer = f"http://127.0.0.1:{free_port()}"
     command = [program("etcd"), "--name", "one", "--data-dir", str(folder / "data"), "--log-level", "error"]
     command += ["--listen-client-urls", client, "--advertise-client-urls", f"http://{address}:{port}"]
     command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", f"one={peer}"]
-    return Program(within, outside, port, [*command, "--heartbeat-interval", "10", "--election-timeout", "100"])
+    return Program(within, direct_address, port, [*command, "--heartbeat-interval", "10", "--election-timeout", "100"])
 
 
-def zookeeper(within: Sequence[str], address: str, outside: str, folder: Path) -> Program:
+def zookeeper(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Program:
     """Return a standalone ZooKeeper with a small heap."""
     port, settings = free_port(), folder / "zoo.cfg"
     lines = {"tickTime": 200, "dataDir": folder / "data", "clientPort": port, "admin.enableServer": "false"}
     settings.write_text("".join(f"{key}={value}\n" for key, value in lines.items()))
     start = program("zkServer.sh", "/usr/share/zookeeper/bin")
     environment = ["env", f"ZOO_LOG_DIR={folder}", "JVMFLAGS=-Xmx64m -XX:TieredStopAtLevel=1"]
-    return Program(within, outside, port, [*environment, start, "start-foreground", str(settings)])
+    return Program(within, direct_address, port, [*environment, start, "start-foreground", str(settings)])
 
 
 class Kubernetes(ApiServer):
     """An API server. Its etcd runs on the same host, and is killed with it."""
 
-    def __init__(self, within: Sequence[str], address: str, outside: str, folder: Path) -> None:
-        self._etcd = etcd(within, address, outside, folder)
-        super().__init__(folder, f"http://{address}:{self._etcd.port}", within, address, outside)
+    def __init__(self, within: Sequence[str], address: str, direct_address: str, folder: Path) -> None:
+        self._etcd = etcd(within, address, direct_address, folder)
+        super().__init__(folder, f"http://{address}:{self._etcd.port}", within, address, direct_address)
 
     def start(self) -> "Kubernetes":
         self._etcd.start()
@@ -226,16 +227,16 @@ class Kubernetes(ApiServer):
         self._etcd.stop()
 
 
-def no_server(within: Sequence[str], address: str, outside: str, folder: Path) -> Server:
+def no_server(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Server:
     raise AssertionError("this store has no server")
 
 
-_memcacheds = functools.partial(Kind, "memcached", make=memcached, forgets=True, quick=True)
+_memcacheds = functools.partial(Kind, "memcached", make=memcached, volatile=True, restarts_quickly=True)
 KINDS = {
     "memcached": _memcacheds(url="memcached://{}"),
     "quorum": _memcacheds(url="quorum+memcached://{}", servers=3),
     "sqlite": Kind("file", "sqlite:///{folder}/store.db", no_server, servers=0),
-    "redis": Kind("redis", "redis://{}/0", redis, quick=True),
+    "redis": Kind("redis", "redis://{}/0", redis, restarts_quickly=True),
     "postgresql": Kind("postgresql", "postgresql://postgres@{}/postgres", postgresql),
     "mysql": Kind("mysql", "mysql://politics@{}/politics", mysql),
     "etcd": Kind("etcd", "etcd://{}", etcd),

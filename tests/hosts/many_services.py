@@ -30,7 +30,7 @@ def run(app, path, many, each):
             seen.add(change.service[:2])
     with open(f"{path}/{os.getpid()}.part", "w") as file:
         file.write(f"{len(seen)} {resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024}")
-    os.rename(file.name, f"{path}/{os.getpid()}.told")
+    os.rename(file.name, f"{path}/{os.getpid()}.report")
     threading.Event().wait()  # keep announcing until the others are done
 """
 
@@ -41,9 +41,9 @@ def check_seven_hundred_services(tmp_path: Path) -> None:
     with crowd(code, f"app{secrets.token_hex(4)}", str(tmp_path)) as members:
         for _ in range(PROCESSES):
             members.start()
-        until(lambda: len(list(tmp_path.glob("*.told"))) == PROCESSES, 60)
+        until(lambda: len(list(tmp_path.glob("*.report"))) == PROCESSES, 60)
         assert len(members.running()) == PROCESSES
-    reports = [tuple(map(int, path.read_text().split())) for path in tmp_path.glob("*.told")]
+    reports = [tuple(map(int, path.read_text().split())) for path in tmp_path.glob("*.report")]
     assert [seen for seen, _ in reports] == [PROCESSES * SERVICES_PER_PROCESS] * PROCESSES
     assert max(megabytes for _, megabytes in reports) < 150, reports
 

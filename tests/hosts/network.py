@@ -24,9 +24,9 @@ from tests.support.processes import ROOT
 
 INSIDE = ["unshare", *([] if os.getuid() == 0 else ["--user", "--map-root-user"]), "--net", "--mount", "--pid"]
 INSIDE += ["--mount-proc", "--fork", "--kill-child"]
-_PRIVATE = "mount -t tmpfs none /run && mkdir /run/netns"
-_PROBE = f"{_PRIVATE} && ip netns add probe && ip link add name a type veth peer name b netns probe"
-ADVICE = (
+_MOUNT_PRIVATE_NETNS = "mount -t tmpfs none /run && mkdir /run/netns"
+_PROBE = f"{_MOUNT_PRIVATE_NETNS} && ip netns add probe && ip link add name a type veth peer name b netns probe"
+NAMESPACE_HINT = (
     "run the tests as root, or enable user namespaces (sysctl -w user.max_user_namespaces=10000, and under AppArmor "
     "kernel.apparmor_restrict_unprivileged_userns=0), on Linux with iproute2 and util-linux"
 )
@@ -42,10 +42,10 @@ def require() -> None:
     """Raise `AssertionError` with advice if this system does not allow creating namespaces."""
     try:
         probe = subprocess.run([*INSIDE, "sh", "-c", _PROBE], capture_output=True, text=True)
-        trouble = probe.stderr.strip().splitlines()[-1:] if probe.returncode else []
+        errors = probe.stderr.strip().splitlines()[-1:] if probe.returncode else []
     except OSError as exc:
-        trouble = [str(exc)]
-    assert not trouble, f"Cannot create network namespaces ({trouble[0]}): {ADVICE}"
+        errors = [str(exc)]
+    assert not errors, f"Cannot create network namespaces ({errors[0]}): {NAMESPACE_HINT}"
 
 
 def inside(module: str, *arguments: str) -> str:
@@ -94,7 +94,7 @@ class Network:
         self._wires: dict[tuple[str, str], Wire] = {}
         self._ports = selectors.DefaultSelector()
         assert os.getpid() == 1, "Refusing to change the real network. Start this process with INSIDE"
-        subprocess.run(["sh", "-c", _PRIVATE], check=True)
+        subprocess.run(["sh", "-c", _MOUNT_PRIVATE_NETNS], check=True)
 
     def add(self, name: str) -> Host:
         """Add a host, with addresses counting from 198.51.100.1. Add all hosts before calling `start`."""

@@ -12,12 +12,12 @@ from election.testing import Claim, Verifier
 TTL, DRIFT, POLL = 1.0, 0.01, 0.05
 """The workers' lease duration, assumed clock drift and polling interval."""
 
-BOUND = TTL * (1 + DRIFT) + POLL + 1.0
+MAX_GAP_SECONDS = TTL * (1 + DRIFT) + POLL + 1.0
 """The maximum seconds without a leader after a single fault, allowing one second for scheduling delays."""
-SPARED_GAP_SECONDS = TTL / 2
+MAX_TOLERATED_GAP_SECONDS = TTL / 2
 """The maximum seconds between claims that host load can explain, after a quorum loses one server."""
 _SKIP_MESSAGE = re.compile(r"(?:skipping missed|not rerunning) (?:iteration|slot)s? (\d+)(?: to (\d+))?")
-SEVERAL = "two overlapping"
+OVERLAPPING = "two overlapping"
 
 Event = dict[str, Any]
 
@@ -27,11 +27,11 @@ class Injection:
     """One fault or several overlapping ones, with start and end times. See `faults.Fault` for the flags."""
 
     kind: str
-    began: float
-    ended: float
-    hides: bool = False
-    amnesia: bool = False
-    spares: bool = False
+    started_at: float
+    ended_at: float
+    store_outage: bool = False
+    loses_history: bool = False
+    tolerated: bool = False
 
 
 @dataclass
@@ -40,11 +40,11 @@ class Report:
 
     injections: list[Injection]
     late: list[str] = field(default_factory=list)
-    noticed: list[str] = field(default_factory=list)
+    disruptions: list[str] = field(default_factory=list)
     overlaps: list[str] = field(default_factory=list)
     repeated: list[str] = field(default_factory=list)
     left_behind: list[str] = field(default_factory=list)
-    trouble: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
     terms: int = 0
     slots: Counter[str] = field(default_factory=Counter)
     fenced_off: int = 0
@@ -56,7 +56,7 @@ class Report:
     @property
     def broken(self) -> list[str]:
         """One line for each violation."""
-        return self.overlaps + self.repeated + self.left_behind + self.trouble
+        return self.overlaps + self.repeated + self.left_behind + self.errors
 
     def __str__(self) -> str:
         faults = Counter(injection.kind for injection in self.injections)
@@ -65,28 +65,28 @@ class Report:
             "terms": self.terms,
             "overlaps": len(self.overlaps),
             "slots run": self.slots["run"],
-            "slots rerun as a takeover": self.slots["run again"],
+            "slots rerun as a takeover": self.slots["rerun"],
             "slots rerun without takeover": len(self.repeated),
             "slots skipped": self.slots["skipped"],
-            "slots skipped silently": self.slots["unsaid"],
-            "slot sequences started at 1": self.slots["eras"],
+            "slots skipped silently": self.slots["silent"],
+            "slot sequences started at 1": self.slots["sequences"],
             "writes": self.effects,
             "writes fenced off": self.fenced_off,
             "processes left behind": len(self.left_behind),
             "longest time without a leader": f"{self.longest:.2f} s",
-            f"single faults above {BOUND:.2f} s": len(self.late),
+            f"single faults above {MAX_GAP_SECONDS:.2f} s": len(self.late),
         }
-        if any(injection.spares for injection in self.injections):
-            figures[f"losses of one server above {SPARED_GAP_SECONDS:.2f} s"] = len(self.noticed)
+        if any(injection.tolerated for injection in self.injections):
+            figures[f"losses of one server above {MAX_TOLERATED_GAP_SECONDS:.2f} s"] = len(self.disruptions)
         lines = [f"{what:<31} {figure}" for what, figure in figures.items()]
-        lines += self.late + self.noticed + [f"BROKEN: {line}" for line in self.broken]
+        lines += self.late + self.disruptions + [f"BROKEN: {line}" for line in self.broken]
         lines.append(f"{'fault':<29} times   longest without a leader     longest recovery after the fault")
         for kind, times in sorted(faults.items()):
             lines.append(f"{kind:<29} {times:5} {self.after[kind]:24.2f} s {self.recovery[kind]:34.2f} s")
         return "\n".join(lines)
 
 
-def study(events: Iterable[Event], injections: list[Injection], bound: float = BOUND) -> Report:
+def analyze(events: Iterable[Event], injections: list[Injection], bound: float = MAX_GAP_SECONDS) -> Report:
     """Analyse the events, given in log order.
 
     A single fault counts as late if it leaves the group without a leader for more than `bound` seconds.
@@ -96,23 +96,23 @@ def study(events: Iterable[Event], injections: list[Injection], bound: float = B
     terms = list(_terms(events, claims))
     report.terms = len(terms)
     report.overlaps += itertools.chain(_overlaps(terms), _early_takeovers(events))
-    for era in _eras(events, injections):
-        report.repeated += _repeated(era)
-        report.slots += _count(era, events) + Counter({"eras": 1})
+    for sequence in _slot_sequences(events, injections):
+        report.repeated += _repeated(sequence)
+        report.slots += _count(sequence, events) + Counter({"sequences": 1})
     # All workers use one store, so any split-brain warning is false.
-    report.trouble += [f"{e['who']}: {e['text']}" for e in events if "SPLIT" in e.get("text", "")]
+    report.errors += [f"{e['who']}: {e['text']}" for e in events if "SPLIT" in e.get("text", "")]
     report.effects = sum(event["event"] == "effect" for event in events)
     report.fenced_off = sum(event["event"] == "fenced off" for event in events)
     times = sorted(claim["t"] for claim in claims)
     report.longest = longest(times)
     for this, following in _following(injections):
-        gap = longest(times, this.began, following.began if following else float("inf"))
-        wait = next((t for t in times if t > this.ended), this.ended) - this.ended
+        gap = longest(times, this.started_at, following.started_at if following else float("inf"))
+        wait = next((t for t in times if t > this.ended_at), this.ended_at) - this.ended_at
         # There can be no leader while the store is unavailable, so count from the end of such a fault.
-        if (wait if this.hides else gap) > bound and this.kind != SEVERAL:
+        if (wait if this.store_outage else gap) > bound and this.kind != OVERLAPPING:
             report.late.append(f"LATE: {this} left no leader for {gap:.2f} s, {wait:.2f} s of it after the fault")
-        if this.spares and gap > SPARED_GAP_SECONDS:
-            report.noticed.append(f"NOTICED: {this} left no leader for {gap:.2f} s")
+        if this.tolerated and gap > MAX_TOLERATED_GAP_SECONDS:
+            report.disruptions.append(f"DISRUPTED: {this} left no leader for {gap:.2f} s")
         report.after[this.kind] = max(gap, report.after.get(this.kind, 0.0))
         report.recovery[this.kind] = max(wait, report.recovery.get(this.kind, 0.0))
     return report
@@ -153,41 +153,45 @@ def _early_takeovers(events: list[Event]) -> Iterable[str]:
     return (f"{event['who']}: {event['text']}" for event in events if "taken over by" in event.get("text", ""))
 
 
-def _eras(events: list[Event], injections: list[Injection]) -> Iterable[list[Event]]:
+def _slot_sequences(events: list[Event], injections: list[Injection]) -> Iterable[list[Event]]:
     """Split the started slots, in time order, wherever the numbering restarts at 1.
 
     A restart is valid only after the record and its leader were lost together, since the history is then gone.
     """
     slots = sorted((event for event in events if event["event"] == "slot"), key=lambda event: event["t"])
-    losses = [(i.began, after.began if after else float("inf")) for i, after in _following(injections) if i.amnesia]
-    era: list[Event] = []
+    losses = [
+        (i.started_at, after.started_at if after else float("inf"))
+        for i, after in _following(injections)
+        if i.loses_history
+    ]
+    sequence: list[Event] = []
     for event in slots:
-        if event["slot"] == 1 and era and any(began < event["t"] < end for began, end in losses):
-            yield era
-            era = []
-        era.append(event)
-    yield era
+        if event["slot"] == 1 and sequence and any(started_at < event["t"] < end for started_at, end in losses):
+            yield sequence
+            sequence = []
+        sequence.append(event)
+    yield sequence
 
 
-def _repeated(era: list[Event]) -> Iterable[str]:
+def _repeated(sequence: list[Event]) -> Iterable[str]:
     """Find slots that started again without `takeover`.
 
     Events are ordered by term, because a leader that was paused just before a slot starts it after its successor did.
     """
     started: dict[int, Event] = {}
-    for event in sorted(era, key=lambda event: (event["fence"], event["t"])):
+    for event in sorted(sequence, key=lambda event: (event["fence"], event["t"])):
         if event["slot"] in started and not event["takeover"]:
             yield f"slot {event['slot']} started twice: {started[event['slot']]} and {event}"
         started[event["slot"]] = event
 
 
-def _count(era: list[Event], events: list[Event]) -> Counter[str]:
-    again = sum(event["takeover"] for event in era)
-    numbers = {event["slot"] for event in era}
+def _count(sequence: list[Event], events: list[Event]) -> Counter[str]:
+    again = sum(event["takeover"] for event in sequence)
+    numbers = {event["slot"] for event in sequence}
     skipped = set(range(min(numbers, default=0), max(numbers, default=0))) - numbers
     logged = [_SKIP_MESSAGE.search(event.get("text", "")) for event in events]
     silent = skipped.difference(*(range(int(m[1]), int(m[2] or m[1]) + 1) for m in logged if m))
-    return Counter({"run": len(era) - again, "run again": again, "skipped": len(skipped), "unsaid": len(silent)})
+    return Counter({"run": len(sequence) - again, "rerun": again, "skipped": len(skipped), "silent": len(silent)})
 
 
 def _following(injections: list[Injection]) -> Iterable[tuple[Injection, Injection | None]]:

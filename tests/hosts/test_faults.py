@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.hosts.chaos import world
+from tests.hosts.chaos import start_run
 from tests.hosts.faults import FAULTS
 
 pytestmark = pytest.mark.xdist_group("the hosts of test_faults")  # the tests share one cluster
@@ -17,7 +17,7 @@ Inject = Callable[[str], dict[str, Any]]
 @pytest.fixture(scope="module")
 def inject() -> Iterator[Inject]:
     """Yield a function that injects a fault into the shared cluster and returns the outcome."""
-    with world(seed=1) as process:
+    with start_run(seed=1) as process:
         assert process.stdin
         assert process.stdout
 
@@ -44,5 +44,5 @@ def test_group_recovers_from_a_single_fault(inject: Inject, kind: str) -> None:
     outcome = inject(kind)
     assert outcome["broken"] == []
     assert outcome["late"] == []
-    if FAULTS[kind].moves is not None:
-        assert outcome["moved"] == FAULTS[kind].moves or (outcome["moved"] and outcome["stalled"])
+    if FAULTS[kind].fails_over is not None:
+        assert outcome["failed_over"] == FAULTS[kind].fails_over or (outcome["failed_over"] and outcome["stalled"])

@@ -14,20 +14,20 @@ def test_worker_faults_apply_to_every_store(store: str) -> None:
 
 def test_sqlite_has_no_server_faults() -> None:
     assert faults(KINDS["sqlite"]).keys() < FAULTS.keys()
-    assert not any(fault.store or fault.hides for fault in faults(KINDS["sqlite"]).values())
+    assert not any(fault.store or fault.store_outage for fault in faults(KINDS["sqlite"]).values())
 
 
 def test_only_memcached_loses_data() -> None:
     for store in ("redis", "postgresql", "mysql", "etcd", "zookeeper"):
-        struck = {name.removeprefix(f"{store} ") for name, fault in faults(KINDS[store]).items() if fault.store}
-        assert struck == {"restarted", "down", "frozen"}
-        assert not any(fault.amnesia for fault in faults(KINDS[store]).values())
+        server_faults = {name.removeprefix(f"{store} ") for name, fault in faults(KINDS[store]).items() if fault.store}
+        assert server_faults == {"restarted", "down", "frozen"}
+        assert not any(fault.loses_history for fault in faults(KINDS[store]).values())
     assert {"memcached flushed", "memcached filled", "leader and record lost"} <= FAULTS.keys()
 
 
 def test_quorum_tolerates_one_failed_server_but_not_two() -> None:
     of_quorum = faults(KINDS["quorum"])
-    one = {name.removeprefix("one memcached ") for name, fault in of_quorum.items() if fault.spares}
+    one = {name.removeprefix("one memcached ") for name, fault in of_quorum.items() if fault.tolerated}
     assert one == {"restarted", "replaced", "frozen", "flushed", "cut off"}
-    assert not any(fault.moves or fault.hides for fault in of_quorum.values() if fault.spares)
-    assert all(fault.hides for name, fault in of_quorum.items() if name.startswith("two "))
+    assert not any(fault.fails_over or fault.store_outage for fault in of_quorum.values() if fault.tolerated)
+    assert all(fault.store_outage for name, fault in of_quorum.items() if name.startswith("two "))

@@ -16,7 +16,7 @@ from politics import Term
 from tests.support.programs.token_worker import STEP, WORKS, Diarist, Diary, DiaryHandler, now
 
 
-def spend_with_a_fence(worker: Diarist, term: Term) -> None:
+def write_with_fence(worker: Diarist, term: Term) -> None:
     """Check, sleep and append in a loop. A worker that is paused during the sleep resumes with a stale token."""
     end = now() + random.Random(f"{worker.name} {term.iteration}").uniform(0, 2) * worker.seconds
     guard, folder = FenceGuard(worker.group), worker.diary.path.parent
@@ -31,7 +31,7 @@ def spend_with_a_fence(worker: Diarist, term: Term) -> None:
             worker.write("fenced off", slot=term.iteration, fence=term.fence)
 
 
-WORKS["fenced"] = spend_with_a_fence
+WORKS["fenced"] = write_with_fence
 
 if __name__ == "__main__":
     diary, name, options = Diary(Path(sys.argv[1])), sys.argv[2], json.loads(sys.argv[3])

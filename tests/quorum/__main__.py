@@ -29,7 +29,7 @@ for breakage in breakages.CAUGHT:
     failed |= caught is None
     print(f"{breakage}: {f'caught after {caught:,}' if caught else f'NOT CAUGHT in {breakage.within:,}'}", flush=True)
 rest = steps // 10  # these are slow, and not expected to be caught
-for breakage in breakages.BY_HAND + breakages.NEVER_CAUGHT:
+for breakage in breakages.SCRIPTED + breakages.NEVER_CAUGHT:
     caught = count_until_caught(breakage, rest)
     print(
         f"{breakage}: {f'caught after {caught:,}' if caught else f'not caught, as expected, in {rest:,}'}", flush=True

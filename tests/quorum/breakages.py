@@ -11,7 +11,7 @@ from election.stores.quorum.cells import NEVER, Acceptor, Ballot, NoChoice, Read
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 from tests.quorum import world
 from tests.quorum.explore import STEPS_PER_WORLD, LargeWorld, LeftBehind, SmallWorld, explore
-from tests.quorum.small import ALONE, BOTH, OVERTAKEN, THREE
+from tests.quorum.small import OVERTAKEN, RECREATE, RECREATE_AND_USE, THREE_CREATORS
 from tests.quorum.world import InvariantViolation, World
 
 _choice, _seen, _repaired, _propose, _accept = (
@@ -37,11 +37,11 @@ class Breakage:
         with contextlib.ExitStack() as stack:
             for place, name, replacement in self.patches:
                 stack.enter_context(patch.object(place, name, replacement))
-            world.play.cache_clear()
+            world.replay.cache_clear()
             try:
                 yield
             finally:
-                world.play.cache_clear()
+                world.replay.cache_clear()
 
     def __str__(self) -> str:
         return self.what
@@ -87,7 +87,7 @@ def without_lineages(snapshots: dict[int, Snapshot], members: Sequence[int]) -> 
     return all(cell.seen[n] == other.incarnation for cell in cells.values() for n, other in cells.items())
 
 
-def one_way(snapshots: dict[int, Snapshot], members: Sequence[int]) -> bool:
+def checks_highest_cell_only(snapshots: dict[int, Snapshot], members: Sequence[int]) -> bool:
     """Checks `seen` only on the cell with the highest ballot."""
     cells = {n: cell for n in members if (cell := snapshots[n].cell)}
     top = max(cells.values(), key=lambda cell: cell.accepted)
@@ -204,12 +204,12 @@ def create_anyway(setup: Setup, value: bytes) -> Any:
                 return end.value
 
 
-def lost_by_few(snapshots: Sequence[Any], configuration: str) -> Any:
+def minority_declares_loss(snapshots: Sequence[Any], configuration: str) -> Any:
     state = _evaluate(snapshots, configuration)
     return NoChoice() if isinstance(state, rules.NoQuorum) else state
 
 
-def take_what_was_read(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
+def skip_promise_phase(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
     """Skips the promise phase."""
     top = max(max(cell.promised, cell.accepted) for _, cell in state.cells.values() if cell)
     return _accept(setup, Ballot(top.round + 1, setup.proposer), value, state.cells, _seen(snapshots, state))
@@ -228,8 +228,8 @@ def prepare_updates_seen(setup: Setup, value: bytes, snapshots: Any, state: Choi
     return (yield from _accept(setup, ballot, value, prepared, seen))
 
 
-def accept_a_few(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
-    """Accepting although fewer than a majority have promised."""
+def accept_with_minority(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
+    """Accepts although fewer than a majority have promised."""
     work = _propose(setup, value, snapshots, state)
     step = next(work)
     answers = yield step
@@ -253,7 +253,7 @@ def promise_nothing(setup: Setup, ballot: Ballot, value: bytes, prepared: Any, s
 
 
 def swap_unpromised(setup: Setup, value: bytes, expected: Version) -> Any:
-    """One round with the next ballot, whatever the cells have promised."""
+    """Swaps in one round with the next ballot, whatever the cells have promised."""
     snapshots = expected.snapshots()
     state = rules.evaluate(snapshots, setup.configuration)
     if not isinstance(state, Choice) or (state.lineage, state.ballot) != (expected.lineage, expected.ballot):
@@ -285,7 +285,7 @@ _swap = rules.swap
 
 
 def swap_above_promised(setup: Setup, value: bytes, expected: Version) -> Any:
-    """A ballot above the one that was promised, on cells that have not promised it."""
+    """Uses a ballot above the promised one, which no cell has promised."""
     snapshots = expected.snapshots()
     state = rules.evaluate(snapshots, setup.configuration)
     if not isinstance(state, Choice) or (state.lineage, state.ballot) != (expected.lineage, expected.ballot):
@@ -311,7 +311,7 @@ def swap_with_newer_seen(setup: Setup, value: bytes, expected: Version) -> Any:
     return (yield from _swap(setup, value, expected))
 
 
-def look_once(setup: Setup) -> Any:
+def unsettled_read(setup: Setup) -> Any:
     """Treats any value as settled."""
     requests = (Read(),) * setup.servers
     answers = yield Round(requests, lambda answers: isinstance(rules.evaluate(answers, setup.configuration), Choice))
@@ -369,7 +369,7 @@ def repair_promised(setup: Setup, chosen: Version) -> Any:
 _repair = rules.repair
 
 
-def repair_without_a_look(setup: Setup, chosen: Version) -> Any:
+def repair_without_reread(setup: Setup, chosen: Version) -> Any:
     """Repairs without checking whether the register has changed."""
     snapshots = chosen.snapshots()
     state = rules.evaluate(snapshots, setup.configuration)
@@ -400,7 +400,7 @@ def lowest(cells: dict[int, Snapshot], needed: int) -> Choice:
 
 
 def ballot_above_accepted(setup: Setup, value: bytes, snapshots: Any, state: Choice) -> Any:
-    """A ballot above what was accepted, but not above what was promised."""
+    """Picks a ballot above the accepted ones, ignoring the promised ones."""
     top = max(cell.accepted for _, cell in state.cells.values() if cell)
     ballot = Ballot(top.round + 1, setup.proposer)
     requests = tuple(
@@ -422,7 +422,7 @@ def settle_with_late_responses(setup: Setup, snapshots: Any) -> Any:
     return (yield from _propose(setup, state.value, snapshots, state))
 
 
-def seen_in_retrospect(snapshots: Sequence[Any], state: Choice) -> tuple[str, ...]:
+def seen_never_updated(snapshots: Sequence[Any], state: Choice) -> tuple[str, ...]:
     """Never updates `seen`."""
     top = max((cell for _, cell in state.cells.values() if cell), key=lambda cell: cell.accepted)
     return top.seen
@@ -442,23 +442,29 @@ def always_first(snapshots: Sequence[Any], needed: int) -> Any:
     return _cells_to_take(snapshots, needed)[0], True
 
 
-REPAIRED_COUNTS = Breakage(
+REPAIR_KEEPS_INCARNATION = Breakage(
     "a wiped server counts as soon as it is repaired", 5_000, ((rules, "_repaired", repaired_counts),), 6
 )
-PROMISE_MORE = Breakage("a promise also updates seen", 20_000, ((rules, "_propose", prepare_updates_seen),), 4044)
+PROMISE_UPDATES_SEEN = Breakage(
+    "a promise also updates seen", 20_000, ((rules, "_propose", prepare_updates_seen),), 4044
+)
 """Occurs once in several thousand worlds, so `test_quorum_rules.py` also scripts it."""
 
 CAUGHT = (
-    PROMISE_MORE,
-    REPAIRED_COUNTS,
+    PROMISE_UPDATES_SEEN,
+    REPAIR_KEEPS_INCARNATION,
     Breakage("incarnations are not compared", 20_000, ((rules, "is_consistent", without_incarnations),)),
-    Breakage("only the highest cell's seen is checked", 20_000, ((rules, "is_consistent", one_way),), 230),
-    Breakage("a create overwrites an existing register", 5_000, ((rules, "create", create_anyway),), ALONE),
-    Breakage("a minority decides that a register is lost", 5_000, ((rules, "evaluate", lost_by_few),), BOTH),
-    Breakage("a create skips the hold phase", 5_000, ((rules, "create", create_without_hold),), THREE),
-    Breakage("a create holds only a majority", 5_000, ((rules, "create", create_holding_a_majority),), THREE),
-    Breakage("values are accepted without a promise", 5_000, ((rules, "_propose", take_what_was_read),)),
-    Breakage("a minority of promises is enough", 5_000, ((rules, "_propose", accept_a_few),)),
+    Breakage(
+        "only the highest cell's seen is checked", 20_000, ((rules, "is_consistent", checks_highest_cell_only),), 230
+    ),
+    Breakage("a create overwrites an existing register", 5_000, ((rules, "create", create_anyway),), RECREATE_AND_USE),
+    Breakage(
+        "a minority decides that a register is lost", 5_000, ((rules, "evaluate", minority_declares_loss),), RECREATE
+    ),
+    Breakage("a create skips the hold phase", 5_000, ((rules, "create", create_without_hold),), THREE_CREATORS),
+    Breakage("a create holds only a majority", 5_000, ((rules, "create", create_holding_a_majority),), THREE_CREATORS),
+    Breakage("values are accepted without a promise", 5_000, ((rules, "_propose", skip_promise_phase),)),
+    Breakage("a minority of promises is enough", 5_000, ((rules, "_propose", accept_with_minority),)),
     Breakage(
         "the next ballot is used without being reserved",
         20_000,
@@ -469,10 +475,10 @@ CAUGHT = (
         "a ballot above the promised one is used without a promise", 5_000, ((rules, "swap", swap_above_promised),)
     ),
     Breakage("a new ballot is not above what was promised", 20_000, ((rules, "_propose", ballot_above_accepted),)),
-    Breakage("any value read counts as settled", 5_000, ((rules, "read_state", look_once),)),
+    Breakage("any value read counts as settled", 5_000, ((rules, "read_state", unsettled_read),)),
     Breakage("the lowest ballot is the state", 5_000, ((rules, "_choice", lowest),)),
     Breakage("a repair copies an unchosen value", 5_000, ((rules, "repair", repair_unsettled),)),
-    Breakage("seen is never updated", 20_000, ((rules, "_seen", seen_in_retrospect),)),
+    Breakage("seen is never updated", 20_000, ((rules, "_seen", seen_never_updated),)),
     Breakage("versions are compared over a restart", 20_000, ((World, "comparable", True),), 169),
     Breakage(
         "a write that was overtaken counts as refused",
@@ -494,7 +500,7 @@ CAUGHT = (
     ),
 )
 
-BY_HAND = (
+SCRIPTED = (
     Breakage(
         "a one-round renewal carries incarnations read after its promise",
         0,
@@ -519,10 +525,9 @@ NEVER_CAUGHT = (
     Breakage("a repair overwrites a later ballot", 0, ((rules, "_repaired", repair_overwrites),)),
     # At worst this loses a newly created register, which data loss can do too. No invariant is violated.
     Breakage(
-        "a repair does not check whether the register has changed", 0, ((rules, "repair", repair_without_a_look),)
+        "a repair does not check whether the register has changed", 0, ((rules, "repair", repair_without_reread),)
     ),
     # A late response may reveal an incarnation newer than the proposal. The proof needs this rule, but no
     # counterexample is known.
     Breakage("late responses change what a settle accepts", 0, ((rules, "settle", settle_with_late_responses),)),
 )
-__all__ = ["BY_HAND", "CAUGHT", "NEVER_CAUGHT", "PROMISE_MORE", "REPAIRED_COUNTS", "Breakage", "count_until_caught"]

@@ -16,10 +16,10 @@ def test_invariants_hold_in_every_interleaving(small: SmallWorld) -> None:
 
 def test_invariants_hold_in_random_worlds() -> None:
     totals = run_large(10_000, 29)
-    for outcome in ("create", "swap", "swap unknown", "old unknown", "settle", "repair", "NoChoice", "NoQuorum"):
+    for outcome in ("create", "swap", "swap unknown", "stale swap unknown", "settle", "repair", "NoChoice", "NoQuorum"):
         assert totals.get(outcome, 0) > 3, f"too few {outcome!r} outcomes for a meaningful check"
 
 
 @pytest.mark.parametrize("breakage", CAUGHT, ids=str)
 def test_broken_rule_is_caught(breakage: Breakage) -> None:
-    assert count_until_caught(breakage, breakage.within), f"not seen in {breakage.within}"
+    assert count_until_caught(breakage, breakage.within), f"not caught in {breakage.within}"

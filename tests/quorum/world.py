@@ -26,13 +26,13 @@ from election.stores.quorum.cells import (
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 
 CONFIGURATION = "c"
-NEEDS = {"swap": "version", "old": "version", "repair": "version", "settle": "snapshots"}
+PREREQUISITES = {"swap": "version", "stale swap": "version", "repair": "version", "settle": "snapshots"}
 """What a process must have obtained before it can run each operation. Otherwise the operation is skipped."""
 
 OVERTAKEN = (-1, -1)
 """The version of a write that was overwritten before its version was read. It matches no cell."""
 
-Place = tuple[int, int, int]
+RoundId = tuple[int, int, int]
 """Identifies a round: (thread, operation index, round index)."""
 
 
@@ -43,7 +43,7 @@ class InvariantViolation(AssertionError):
 class StoredVersion(NamedTuple):
     """An immutable copy of a process's `Version`. `source` is the round that its responses belong to."""
 
-    source: Place | None
+    source: RoundId | None
     lineage: str
     ballot: Ballot
     requests: tuple[Any, ...]
@@ -55,7 +55,7 @@ class Memory(NamedTuple):
     """A process's recent versions, oldest first, and the responses of its last unsettled read."""
 
     versions: tuple[StoredVersion, ...] = ()
-    snapshots: tuple[Place | None, tuple[Any, ...]] | None = None
+    snapshots: tuple[RoundId | None, tuple[Any, ...]] | None = None
     spent: frozenset[tuple[str, Ballot]] = frozenset()
     """Reserved ballots that a thread has taken. This is shared by all copies of a version."""
 
@@ -82,7 +82,7 @@ class Thread(NamedTuple):
 class Message(NamedTuple):
     """A request in flight."""
 
-    place: Place
+    place: RoundId
     server: int
     request: Read | Write
 
@@ -90,9 +90,9 @@ class Message(NamedTuple):
 class Reply(NamedTuple):
     """A response in flight."""
 
-    place: Place
+    place: RoundId
     server: int
-    answer: Any
+    response: Any
 
 
 class Server(NamedTuple):
@@ -117,15 +117,15 @@ class Step(NamedTuple):
 
     round: Round | None
     result: Any
-    source: Place | None
+    source: RoundId | None
     promised: tuple[Ballot, ...]
 
 
 @lru_cache(maxsize=200_000)
-def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any, log: tuple[Any, ...]) -> Step:
+def replay(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any, log: tuple[Any, ...]) -> Step:
     """Replay an operation's generator through its log."""
-    words = itertools.count()
-    setup = Setup(servers, CONFIGURATION, f"p{process}", lambda: f"{place[0]}x{place[1]}x{next(words)}")
+    ids = itertools.count()
+    setup = Setup(servers, CONFIGURATION, f"p{process}", lambda: f"{place[0]}x{place[1]}x{next(ids)}")
     value = f"{place[0]}.{place[1]}".encode()
     version, known = None, None
     if isinstance(arg, StoredVersion):
@@ -134,10 +134,10 @@ def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any
     elif arg is not None:
         known = list(arg[1])
     work: Any = {
-        "look": lambda: quorum_rules.read_state(setup),
+        "read": lambda: quorum_rules.read_state(setup),
         "create": lambda: quorum_rules.create(setup, value),
         "swap": lambda: quorum_rules.swap(setup, value, version),
-        "old": lambda: quorum_rules.swap(setup, value, version),
+        "stale swap": lambda: quorum_rules.swap(setup, value, version),
         "settle": lambda: quorum_rules.settle(setup, known),
         "repair": lambda: quorum_rules.repair(setup, version),
     }[kind]()
@@ -145,7 +145,7 @@ def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any
     try:
         step = next(work)
         for what, *rest in log:
-            if what == "go":
+            if what == "end round":
                 lists.append(list(rest[0]))
                 step = work.send(lists[-1])
             elif what == "late":
@@ -165,7 +165,7 @@ def play(servers: int, process: int, place: tuple[int, int], kind: str, arg: Any
         return Step(None, end.value, source, tuple(version.promised) if version else ())
 
 
-def freeze_version(version: Version, source: Place | None) -> StoredVersion:
+def freeze_version(version: Version, source: RoundId | None) -> StoredVersion:
     return StoredVersion(
         source, version.lineage, version.ballot, version.requests, tuple(version.responses), tuple(version.promised)
     )
@@ -193,23 +193,23 @@ class World:
         self.proposals = dict[tuple[str, Ballot], Proposal]()
         self.votes = dict[tuple[str, Ballot], frozenset[int]]()
         self.chosen = dict[str, tuple[Ballot, ...]]()
-        self.tops = frozenset[tuple[str, Ballot]]()
-        self.touched = frozenset[tuple[str, Ballot]]()
+        self.latest_chosen = frozenset[tuple[str, Ballot]]()
+        self.lost_votes = frozenset[tuple[str, Ballot]]()
         """Proposals for which an accepting server has since lost its cell."""
         self.ended = frozenset[str]()
         self.later = frozenset[tuple[str, str]]()
         self.refused = frozenset[tuple[int, int]]()
         self.outcomes = dict[str, int]()
-        self.judged: tuple[list[Snapshot], quorum_rules.State] = [], NoChoice()
+        self._cached_state: tuple[list[Snapshot], quorum_rules.State] = [], NoChoice()
 
     def copy(self) -> "World":
-        twin = object.__new__(World)
-        twin.__dict__.update(self.__dict__)
+        clone = object.__new__(World)
+        clone.__dict__.update(self.__dict__)
         for name in ("servers", "threads", "memory"):
-            setattr(twin, name, list(getattr(self, name)))
+            setattr(clone, name, list(getattr(self, name)))
         for name in ("messages", "replies", "proposals", "votes", "chosen"):
-            setattr(twin, name, dict(getattr(self, name)))
-        return twin
+            setattr(clone, name, dict(getattr(self, name)))
+        return clone
 
     def key(self) -> Any:
         """Two worlds with equal keys have the same future."""
@@ -222,7 +222,7 @@ class World:
             (self.forgets, self.lost_responses, self.timeouts, self.overtakes),
             frozenset(self.votes.items()),
             frozenset(self.proposals),
-            (self.ended, self.later, self.refused, self.touched),
+            (self.ended, self.later, self.refused, self.lost_votes),
         )
 
     # Operations.
@@ -234,11 +234,11 @@ class World:
             kind = thread.script[thread.done]
             memory = self.memory[thread.process]
             arg: Any = None
-            if NEEDS.get(kind) == "version" and memory.versions:
-                arg = memory.versions[0 if kind == "old" else -1]
-            elif NEEDS.get(kind) == "snapshots":
+            if PREREQUISITES.get(kind) == "version" and memory.versions:
+                arg = memory.versions[0 if kind == "stale swap" else -1]
+            elif PREREQUISITES.get(kind) == "snapshots":
                 arg = memory.snapshots
-            if kind in NEEDS and arg is None:
+            if kind in PREREQUISITES and arg is None:
                 thread = thread._replace(done=thread.done + 1)
                 self.threads[number] = thread
                 continue
@@ -254,14 +254,14 @@ class World:
         job = thread.job
         assert job
         place = (number, thread.done)
-        step = play(len(self.servers), thread.process, place, job.kind, job.arg, job.log)
+        step = replay(len(self.servers), thread.process, place, job.kind, job.arg, job.log)
         if isinstance(job.arg, StoredVersion) and step.promised != job.arg.promised:
             self._spend(thread.process, job.arg, step.promised)
         if step.round is None:
             self._end(number, step)
             return
         requests = step.round.requests
-        turn = sum(entry[0] == "go" for entry in job.log)
+        turn = sum(entry[0] == "end round" for entry in job.log)
         for server, request in enumerate(requests):
             if request is not None:
                 self.messages[Message((*place, turn), server, request)] = None
@@ -274,7 +274,7 @@ class World:
                 if isinstance(message.request, Read):
                     del self.messages[message]
         if not any(requests):
-            self.go(number)
+            self.end_round(number)
 
     def _spend(self, process: int, used: StoredVersion, left: tuple[Ballot, ...]) -> None:
         """Remove a used ballot from every copy of the version in this process."""
@@ -289,20 +289,20 @@ class World:
         spent = memory.spent | {(used.lineage, ballot) for ballot in gone}
         self.memory[process] = memory._replace(versions=versions, spent=spent)
 
-    def go(self, number: int) -> None:
+    def end_round(self, number: int) -> None:
         """End the thread's round with the responses received so far."""
         thread = self.threads[number]
         assert thread.job
-        job = thread.job._replace(log=(*thread.job.log, ("go", thread.job.answers)))
+        job = thread.job._replace(log=(*thread.job.log, ("end round", thread.job.answers)))
         self.threads[number] = thread._replace(job=job)
         self._step(number)
 
-    def is_enough(self, number: int) -> bool:
+    def has_enough_responses(self, number: int) -> bool:
         """Return whether the thread's round has enough responses."""
         thread = self.threads[number]
         assert thread.job
         job = thread.job
-        step = play(len(self.servers), thread.process, (number, thread.done), job.kind, job.arg, job.log)
+        step = replay(len(self.servers), thread.process, (number, thread.done), job.kind, job.arg, job.log)
         return bool(step.round and step.round.enough(list(job.answers)))
 
     def _end(self, number: int, step: Step) -> None:
@@ -311,7 +311,7 @@ class World:
         assert job
         memory = self.memory[thread.process]
         result, found = step.result, None
-        if job.kind == "look":
+        if job.kind == "read":
             state, found = result
             name = type(state).__name__ + (" settled" if found else "")
             if isinstance(state, Choice) and not found:
@@ -349,16 +349,16 @@ class World:
         thread = self.threads[number]
         if turn == 0 and thread.done == op and thread.job and thread.job.begun is None:
             self.threads[number] = thread._replace(
-                job=thread.job._replace(begun=(self.ended, self.tops, self.tops - self.touched))
+                job=thread.job._replace(begun=(self.ended, self.latest_chosen, self.latest_chosen - self.lost_votes))
             )
-        answer = self._serve(message)
-        if overtaken and answer is not REFUSED:
-            answer = self.overtaken(answer)
+        response = self._serve(message)
+        if overtaken and response is not REFUSED:
+            response = self.overtaken(response)
         if silently:
             if not self.eager:
-                self.replies[Reply(message.place, message.server, answer)] = None
+                self.replies[Reply(message.place, message.server, response)] = None
         else:
-            self.deliver(Reply(message.place, message.server, answer))
+            self.deliver(Reply(message.place, message.server, response))
 
     def deliver(self, reply: Reply) -> None:
         """Deliver a response, on time or late."""
@@ -369,14 +369,14 @@ class World:
         thread = self.threads[number]
         if thread.done == op and thread.job:
             job = thread.job
-            if turn == sum(entry[0] == "go" for entry in job.log):
+            if turn == sum(entry[0] == "end round" for entry in job.log):
                 answers = _with(job.answers, reply)
                 self.threads[number] = thread._replace(job=job._replace(answers=answers))
                 asked = self._asked(number)
                 if all(answers[server] is not NO_RESPONSE for server in asked):
-                    self.go(number)
+                    self.end_round(number)
             elif not self.eager:
-                log = (*job.log, ("late", turn, reply.server, reply.answer))
+                log = (*job.log, ("late", turn, reply.server, reply.response))
                 self.threads[number] = thread._replace(job=job._replace(log=log))
             return
         if self.eager:
@@ -392,22 +392,22 @@ class World:
         self.memory[thread.process] = memory._replace(versions=versions, snapshots=snapshots)
         for other, sibling in enumerate(self.threads):
             if sibling.job and sibling.process == thread.process and _source(sibling.job.arg) == reply.place:
-                log = (*sibling.job.log, ("known", reply.server, reply.answer))
+                log = (*sibling.job.log, ("known", reply.server, reply.response))
                 self.threads[other] = sibling._replace(job=sibling.job._replace(log=log))
 
     def _as_of_now(self, reply: Reply) -> Reply:
         """Return the reply as it would be if the write's version were only read now."""
         version = self.servers[reply.server].snapshot.version
-        if isinstance(reply.answer, Snapshot) or reply.answer in (REFUSED, version):
+        if isinstance(reply.response, Snapshot) or reply.response in (REFUSED, version):
             return reply
         self.outcomes["overtaken"] = self.outcomes.get("overtaken", 0) + 1
-        return reply._replace(answer=self.overtaken(version))
+        return reply._replace(response=self.overtaken(version))
 
     def _asked(self, number: int) -> list[int]:
         thread = self.threads[number]
         assert thread.job
         job = thread.job
-        step = play(len(self.servers), thread.process, (number, thread.done), job.kind, job.arg, job.log)
+        step = replay(len(self.servers), thread.process, (number, thread.done), job.kind, job.arg, job.log)
         assert step.round
         return [server for server, request in enumerate(step.round.requests) if request is not None]
 
@@ -420,13 +420,13 @@ class World:
             found, expected = found[1], expected[1]
         if found != expected:
             return REFUSED
-        self._must_be_new(server.snapshot.cell, request.cell)
+        self._verify_unique(server.snapshot.cell, request.cell)
         version = (server.start, server.writes + 1)
         self.servers[message.server] = Server(server.start, server.writes + 1, Snapshot(version, request.cell))
         self._accepted(message, request.cell)
         return version
 
-    def _must_be_new(self, before: Acceptor | None, cell: Acceptor) -> None:
+    def _verify_unique(self, before: Acceptor | None, cell: Acceptor) -> None:
         """Verify that no two writes have the same data, since a writer identifies its version by the data."""
         span, numbers = (cell.lineage, cell.incarnation), (cell.promised, cell.accepted)
         if before and (before.lineage, before.incarnation) == span and (before.promised, before.accepted) >= numbers:
@@ -435,7 +435,7 @@ class World:
     def forget(self, number: int, *, restart: bool = False) -> None:
         """Wipe a server's cell. A restart also resets its version counter."""
         server = self.servers[number]
-        self.touched |= {key for key, votes in self.votes.items() if number in votes}
+        self.lost_votes |= {key for key, votes in self.votes.items() if number in votes}
         self.servers[number] = Server(server.start + 1) if restart else server._replace(snapshot=Snapshot(None, None))
 
     # The ground truth.
@@ -481,7 +481,7 @@ class World:
             if after and self._predecessor(lineage, after, chosen) != before:
                 raise InvariantViolation(f"{after} of {lineage} was chosen over {before}, which it had not seen")
         self.chosen[lineage] = tuple(chosen)
-        self.tops = frozenset({**dict(self.tops), lineage: chosen[-1]}.items())
+        self.latest_chosen = frozenset({**dict(self.latest_chosen), lineage: chosen[-1]}.items())
 
     def _predecessor(self, lineage: str, ballot: Ballot, chosen: list[Ballot]) -> Ballot | None:
         proposal = self.proposals[lineage, ballot]
@@ -497,15 +497,17 @@ class World:
             raise InvariantViolation(f"{place} {job.kind}: {ballot} of {lineage} was not accepted by a majority")
         if job.begun is None or job.kind == "repair":
             return  # it makes no claim to be current
-        ended, tops = job.begun[0], dict(job.begun[1])
-        if ballot < tops.get(lineage, ballot):
-            raise InvariantViolation(f"{place} {job.kind}: {ballot} of {lineage} is shown after {tops[lineage]}")
+        ended, latest_chosen = job.begun[0], dict(job.begun[1])
+        if ballot < latest_chosen.get(lineage, ballot):
+            raise InvariantViolation(
+                f"{place} {job.kind}: {ballot} of {lineage} is shown after {latest_chosen[lineage]}"
+            )
         for other in ended - {lineage}:
             if (lineage, other) in self.later:
                 raise InvariantViolation(f"{place} {job.kind}: {lineage} was lost to {other}, and is back")
             self.later |= {(other, lineage)}
         self.ended |= {lineage}
-        whole = [key for key in job.begun[2] - self.touched if key[0] != lineage]
+        whole = [key for key in job.begun[2] - self.lost_votes if key[0] != lineage]
         if whole and is_first(lineage):
             raise InvariantViolation(
                 f"{place} {job.kind}: {lineage} follows {whole}, though no server has forgotten anything"
@@ -516,9 +518,9 @@ class World:
     def state(self) -> quorum_rules.State:
         """Return what an atomic read of all servers would find."""
         snapshots = [server.snapshot for server in self.servers]
-        if snapshots != self.judged[0]:
-            self.judged = snapshots, quorum_rules.evaluate(snapshots, CONFIGURATION)
-        return self.judged[1]
+        if snapshots != self._cached_state[0]:
+            self._cached_state = snapshots, quorum_rules.evaluate(snapshots, CONFIGURATION)
+        return self._cached_state[1]
 
     def run_alone(self, process: int, *script: str) -> None:
         """Run a script in one process, with no faults and no other messages in flight."""
@@ -548,8 +550,8 @@ class World:
             if self.lost_responses < lost_responses:
                 yield "lose response", message
         for number, thread in enumerate(self.threads):
-            if thread.job and (self.timeouts < timeouts or self.is_enough(number)):
-                yield "go", number
+            if thread.job and (self.timeouts < timeouts or self.has_enough_responses(number)):
+                yield "end round", number
         if self.forgets < forgets:
             for number in servers:
                 if self.servers[number].snapshot.version is not None:
@@ -566,19 +568,19 @@ class World:
             case "lose response", message:
                 self.lost_responses += 1
                 self.land(message, silently=True)
-            case "go", number:
-                self.timeouts += not self.is_enough(number)
-                self.go(number)
+            case "end round", number:
+                self.timeouts += not self.has_enough_responses(number)
+                self.end_round(number)
             case "forget", number:
                 self.forgets += 1
                 self.forget(number)
 
 
 def _with(answers: tuple[Any, ...], reply: Reply) -> tuple[Any, ...]:
-    return (*answers[: reply.server], reply.answer, *answers[reply.server + 1 :])
+    return (*answers[: reply.server], reply.response, *answers[reply.server + 1 :])
 
 
-def _source(arg: Any) -> Place | None:
+def _source(arg: Any) -> RoundId | None:
     if isinstance(arg, StoredVersion):
         return arg.source
     return arg[0] if arg else None

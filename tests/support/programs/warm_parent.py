@@ -7,13 +7,13 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 
-from tests.hosts.prefork import Nursery
+from tests.hosts.prefork import ForkServer
 from tests.support import warm
 
 
 def main() -> None:
     """Replace `subprocess.Popen`, then run the script as `__main__`."""
-    atexit.register(Nursery().end)
+    atexit.register(ForkServer().end)
     warm.subprocess = SimpleNamespace(**vars(subprocess))  # type: ignore[assignment, attr-defined]  # the real one
     subprocess.Popen = warm.Popen  # type: ignore[misc]
     del sys.argv[0]
