@@ -7,7 +7,7 @@ reproduces the violation. Start reading at `world`.
 
 **What runs:** `TokenWorker`, `Candidate`, the terms, the lease renewer, the rules and the record. Only threads, clocks,
 process IDs and the store are replaced. A world has four workers, a 1 s lease and 2.5 s slots (iterations). Each process
-also campaigns for a second lease, so that renewals are batched. Most polls read only the version. `attacks` lists the
+also campaigns for a second lease, so that renewals are batched. Most polls read only the version. `catalog` lists the
 specialised worlds, and each one's module describes what it adds.
 
 **Faults** arrive in bursts and last about as long as a lease:
@@ -18,7 +18,8 @@ specialised worlds, and each one's module describes what it adds.
   out. One response is slow and the following ones are lost. A batch of swaps is only partly applied or acknowledged.
 - The store goes down, restarts (which resets its version counter), is flushed, or evicts records.
 - Clocks are days apart and drift by up to 1%.
-- In some worlds the record is corrupted, and an operator later runs `politics forget`.
+- In some worlds the record is corrupted, and an operator later runs `politics forget`. In one, the store is a file that
+  is deleted.
 
 **Invariants**, checked after every step against true time:
 

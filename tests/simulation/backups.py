@@ -18,8 +18,8 @@ from tests.simulation.breakages import Breakage
 from tests.simulation.store import Store
 from tests.simulation.world import Fault, World
 
-OTHER_FAULTS = ("pause", "pause", "cut", "slow", "loss", "kill", "fork", "ask", "stop", "down", "twice", "evict")
-RESTORES = (*["restore"] * 6, *OTHER_FAULTS)
+OTHER_FAULTS = ("pause", "pause", "cut", "slow", "loss", "kill", "fork", "resign", "stop", "down", "duplicate", "evict")
+RESTORE_FAULTS = (*["restore"] * 6, *OTHER_FAULTS)
 BACKUPS_KEPT = 5
 
 
@@ -33,11 +33,11 @@ class BackupWorld(World):
         for store in self.stores:
             store.generation = "g0"
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         """Handle `restore`: take a backup now and restore one later."""
         if fault.kind != "restore":
-            return super().strike(fault)
-        self.strikes += 1
+            return super().inject(fault)
+        self.fault_count += 1
         self.backups = [*self.backups[1 - BACKUPS_KEPT :], dict(self.store.cells)]
         self.after(fault.seconds, self.restore)
         return None
@@ -47,12 +47,12 @@ class BackupWorld(World):
         self.expect_no_loss()
         self.restores += 1
         cells = self.rng.choice([self.backups[-1], *self.backups])
-        self.store.bring_back(cells, f"g{self.restores}", self.now)
+        self.store.restore(cells, f"g{self.restores}", self.now)
         self.quiet_since = max(self.quiet_since, self.now)
 
 
 _see, _next_step, _reconcile, _found_in = View.see, election.rules.next_step, election.rules.reconcile, Record.found_in
-_bring_back = Store.bring_back
+_restore = Store.restore
 
 
 def trusts_any_generation(self: Record, generation: str) -> Record:
@@ -69,12 +69,12 @@ def foreign_is_lost(self: Record, generation: str) -> Record:
 
 
 def same_generation(self: Store, cells: Any, generation: str, now: float) -> None:
-    _bring_back(self, cells, self.generation, now)
+    _restore(self, cells, self.generation, now)
 
 
 def keeps_uptime_after_rollback(self: Store, cells: Any, generation: str, now: float) -> None:
     started = self.started
-    _bring_back(self, cells, generation, now)
+    _restore(self, cells, generation, now)
     self.started = started
 
 
@@ -88,36 +88,38 @@ def foreign_takeover_is_adopted(view: View, me: str, policy: Any, now: float, *r
 
 def yields_to_restored_record(lease: Any, found: Any, now: float) -> Any:
     verdict = _reconcile(lease, found, now)
-    return Lost("brought back") if found and found.foreign and not isinstance(verdict, Lost) else verdict
+    return Lost("restored from a backup") if found and found.foreign and not isinstance(verdict, Lost) else verdict
 
 
 _step, _term = election.candidate, election.term
 
 
-def broken(
-    what: str, within: int, *patches: tuple[Any, str, Any], kinds: Sequence[str] = RESTORES, first: int = 0
+def breakage(
+    what: str, within: int, *patches: tuple[Any, str, Any], kinds: Sequence[str] = RESTORE_FAULTS, first: int = 0
 ) -> Breakage:
     return Breakage("12", what, within, patches, tuple(kinds), first, BackupWorld)
 
 
 CAUGHT = (
-    broken("a record from another generation is trusted", 20_000, (Record, "found_in", trusts_any_generation), first=2),
-    broken("the wait continues across generations", 100_000, (View, "see", wait_ignores_generation), first=5),
-    broken(
+    breakage(
+        "a record from another generation is trusted", 20_000, (Record, "found_in", trusts_any_generation), first=2
+    ),
+    breakage("the wait continues across generations", 100_000, (View, "see", wait_ignores_generation), first=5),
+    breakage(
         "a version from an earlier generation is accepted",
         100_000,
         (World, "comparable", lambda self, then, now: True),
         first=102,
     ),
-    broken("the store rolls back without a new generation", 50_000, (Store, "bring_back", same_generation), first=5),
-    broken(
+    breakage("the store rolls back without a new generation", 50_000, (Store, "restore", same_generation), first=5),
+    breakage(
         "the store reports no data loss for longer than its generation has existed",
         20_000,
-        (Store, "bring_back", keeps_uptime_after_rollback),
+        (Store, "restore", keeps_uptime_after_rollback),
         kinds=("restore", "flush", "pause", "cut"),
         first=7,
     ),
-    broken(
+    breakage(
         "a holder yields to a record from another generation",
         20_000,
         (_term, "reconcile", yields_to_restored_record),
@@ -127,12 +129,12 @@ CAUGHT = (
 NEVER_CAUGHT = (
     # Not needed for safety if `remembers` satisfies A4, since it is then true only after the leases of earlier
     # generations have expired. The rule is kept so that a store that miscounts its age cannot elect a second leader.
-    broken(
+    breakage(
         "a record from another generation is treated as merely lost",
         0,
         (Record, "found_in", foreign_is_lost),
     ),
     # Not needed for safety: no other candidate may take the lease before this one's deadline, which counts from before
     # it sent the takeover. The rule is kept so that leadership never rests on restored data.
-    broken("a candidate adopts its own restored takeover", 0, (_step, "next_step", foreign_takeover_is_adopted)),
+    breakage("a candidate adopts its own restored takeover", 0, (_step, "next_step", foreign_takeover_is_adopted)),
 )

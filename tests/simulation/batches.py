@@ -21,10 +21,10 @@ class BatchWorld(SharingWorld):
     pools = True
 
     @contextlib.contextmanager
-    def _reigning(self) -> Iterator[None]:
+    def _patched(self) -> Iterator[None]:
         many = functools.partial(Consumer, max_batch=BATCH_SIZE)
         with (
-            super()._reigning(),
+            super()._patched(),
             patch.object(politics.sharing.run, "Consumer", many),
             patch.object(politics.sharing.consumer, "next_batch_size", lambda _done, _seconds, most: most),
             patch.object(politics.sharing.consumer, "BATCH_TARGET_SECONDS", 0.3),

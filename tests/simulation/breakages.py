@@ -21,17 +21,17 @@ from election.record import State
 from election.rules import HINTED_POLL_FACTOR, Lost, PostVacancy, Rewrite, Take, View, Wait
 from election.term import Renewal
 from politics.worker.slots import Slot, Turn, next_turn
-from tests.simulation.hints import CALM, HINTS, HintWorld
+from tests.simulation.hints import HEALTHY_STORE_FAULTS, HINT_FAULTS, HintWorld
 from tests.simulation.store import Link, Store
 from tests.simulation.threads import Process, world
-from tests.simulation.world import KINDS, REMOVALS, World
+from tests.simulation.world import REMOVAL_FAULTS, STANDARD_FAULTS, World
 
 _next_step, _reconcile, _renewed = election.rules.next_step, election.rules.reconcile, election.rules.renewed
 _swap, _resign, _free_at, _see, _fork = Store.swap, LeaseTerm.resign, View.free_at, View.see, World.fork
-_lead, _poll, _nudge = Candidate._start_term, Candidate._poll, Candidate.nudge
+_start_term, _poll, _nudge = Candidate._start_term, Candidate._poll, Candidate.nudge
 _end_renewal, _is_unchanged = LeaseTerm.end_renewal, LeaseTerm.is_unchanged
 
-LONG, SHORT = 75.0, 12.0
+LONG_SECONDS, SHORT_SECONDS = 75.0, 12.0
 """World durations in seconds. A violation that is only checked at the end shows sooner in a short world."""
 
 
@@ -55,10 +55,10 @@ class Breakage:
     what: str
     within: int
     patches: tuple[tuple[Any, str, Any], ...]
-    kinds: tuple[str, ...] = KINDS
+    kinds: tuple[str, ...] = STANDARD_FAULTS
     first: int = 0
     world: type[World] = World
-    seconds: float = LONG
+    seconds: float = LONG_SECONDS
 
     @contextlib.contextmanager
     def __call__(self) -> Iterator[None]:
@@ -89,7 +89,7 @@ def deadline_from_response(lease: Lease, version: Any, sent: float, now: float) 
 
 
 def term_from_response(self: Candidate, lease: Lease, *rest: Any) -> LeaseTerm | None:
-    return _lead(self, replace(lease, sent=self._clock.now()), *rest)
+    return _start_term(self, replace(lease, sent=self._clock.now()), *rest)
 
 
 def late_response_counts(lease: Lease, version: Any, sent: float, now: float) -> Any:
@@ -97,8 +97,8 @@ def late_response_counts(lease: Lease, version: Any, sent: float, now: float) ->
 
 
 def unanswered_renewal_counts(self: LeaseTerm, renewal: Renewal, version: Any) -> bool:
-    silent = isinstance(version, StoreUnavailable)
-    return _end_renewal(self, renewal, renewal.lease.version if silent else version)
+    timed_out = isinstance(version, StoreUnavailable)
+    return _end_renewal(self, renewal, renewal.lease.version if timed_out else version)
 
 
 def poll_counts_as_renewal(self: LeaseTerm) -> bool:
@@ -188,7 +188,7 @@ def fence_without_clock(view: View, me: str, policy: LeasePolicy, now: float, wa
     return _next_step(view, me, policy, now, 0, remembers)
 
 
-def name_moves(self: Link) -> Store:
+def fails_over_to_another_server(self: Link) -> Store:
     return next((store for store in self.world.stores if self.world.now >= store.down_until), self.world.stores[0])
 
 
@@ -196,7 +196,7 @@ def child_leads(self: World, process: Process) -> None:
     _fork(self, process, process.pid)
 
 
-def clock_sleeps(self: Process) -> float:
+def clock_stops_during_suspend(self: Process) -> float:
     slept = sum(max(0.0, min(self.world.now, end) - start) for start, end in self.pauses)
     return self.offset + self.rate * (self.world.now - slept)
 
@@ -223,7 +223,7 @@ def waits_past_the_end(view: View, policy: LeasePolicy, now: float, live: bool) 
     return HINTED_POLL_FACTOR * policy.poll if live else policy.poll
 
 
-FAILURES = ("fail", "fail", "fail", "fail", "kill", "pause", "cut", "flush", "restart", "stop", "ask")
+JOB_FAILURE_FAULTS = ("fail", "fail", "fail", "fail", "kill", "pause", "cut", "flush", "restart", "stop", "resign")
 
 _step, _term = election.candidate, election.term
 
@@ -249,7 +249,7 @@ CAUGHT = (
         ((_term, "renewed", late_response_counts),),
         ("late", "kill"),
         first=7,
-        seconds=SHORT,
+        seconds=SHORT_SECONDS,
     ),
     Breakage(
         "2",
@@ -294,7 +294,7 @@ CAUGHT = (
         "an overwritten record is treated as merely lost",
         20_000,
         ((_step, "next_step", forgotten_is_lost),),
-        ("spoil", "spoil", "cut"),
+        ("corrupt", "corrupt", "cut"),
         first=4,
     ),
     Breakage(
@@ -302,7 +302,7 @@ CAUGHT = (
         "a record is removed while its lease may still be valid",
         20_000,
         ((election.removal, "free_at", lambda record, received, policy: received),),
-        REMOVALS,
+        REMOVAL_FAULTS,
     ),
     Breakage("6", "a lost record is not restored", 100_000, ((_term, "reconcile", never_restores),), first=30),
     Breakage("7", "a successor reuses the fencing token", 1_000, ((_step, "next_step", same_fence),)),
@@ -313,9 +313,15 @@ CAUGHT = (
         ((_step, "next_step", fence_without_clock),),
         ("restart", "kill", "pause"),
     ),
-    Breakage("9", "a name moves to another server", 50_000, ((Link, "home", name_moves),), first=6),
+    Breakage("9", "a name moves to another server", 50_000, ((Link, "home", fails_over_to_another_server),), first=6),
     Breakage("10", "a forked child counts as leader", 20_000, ((World, "fork", child_leads),), first=26),
-    Breakage("11", "the clock stops while the host is suspended", 50_000, ((Process, "local", clock_sleeps),), first=7),
+    Breakage(
+        "11",
+        "the clock stops while the host is suspended",
+        50_000,
+        ((Process, "local", clock_stops_during_suspend),),
+        first=7,
+    ),
     Breakage(
         "hints",
         "a change notification restarts the wait",
@@ -324,14 +330,14 @@ CAUGHT = (
         ("kill", "noise"),
         first=13,
         world=HintWorld,
-        seconds=SHORT,
+        seconds=SHORT_SECONDS,
     ),
     Breakage(
         "hints",
         "a change notification ends the wait",
         2_000,
         ((Candidate, "nudge", hint_ends_the_wait),),
-        HINTS,
+        HINT_FAULTS,
         world=HintWorld,
     ),
     Breakage(
@@ -339,7 +345,7 @@ CAUGHT = (
         "a standby that relies on notifications does not poll when the lease expires",
         100_000,
         ((_step, "next_poll_delay", waits_past_the_end),),
-        CALM,
+        HEALTHY_STORE_FAULTS,
         first=42,
         world=HintWorld,
     ),
@@ -356,7 +362,7 @@ CAUGHT = (
         "a failed slot that needs a retry counts as done",
         50_000,
         ((politics.worker.executor, "is_done", lambda failed, retry: True),),
-        FAILURES,
+        JOB_FAILURE_FAULTS,
         first=4,
     ),
 )
@@ -370,7 +376,7 @@ NEVER_CAUGHT = (
         "a version is compared on another connection",
         0,
         ((World, "comparable", lambda self, then, now: True),),
-        ("restart", "restart", "pause", "pause", "ask", "stop"),
+        ("restart", "restart", "pause", "pause", "resign", "stop"),
     ),
     # Not needed for safety: no other candidate may take the cell before the holder's deadline. The rule is kept because
     # it ends the term immediately if the cell was edited by hand.

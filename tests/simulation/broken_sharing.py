@@ -13,8 +13,8 @@ from politics.sharing.coordinator import Coordinator, SessionStream
 from politics.sharing.item_term import ItemTerm, SessionLease
 from politics.worker.agenda import Assignment
 from tests.simulation.batches import BatchWorld
-from tests.simulation.breakages import LONG, SHORT, Breakage
-from tests.simulation.network import NETWORK
+from tests.simulation.breakages import LONG_SECONDS, SHORT_SECONDS, Breakage
+from tests.simulation.network import NETWORK_FAULTS
 from tests.simulation.sharing import SharingWorld
 from tests.simulation.store import TTL
 
@@ -77,18 +77,18 @@ def sharing_breakage(
     within: int,
     *patches: tuple[Any, str, Any],
     first: int = 0,
-    kinds: Sequence[str] = NETWORK,
-    seconds: float = LONG,
+    kinds: Sequence[str] = NETWORK_FAULTS,
+    seconds: float = LONG_SECONDS,
     world: type[SharingWorld] = SharingWorld,
 ) -> Breakage:
     """Return a breakage that a `SharingWorld` detects."""
     return Breakage(f"sharing {rule}", what, within, patches, tuple(kinds), first, world, seconds)
 
 
-EXILES = ("exile", "exile", "cut")
-SLOW = ("slow", "part")
-RESETS = ("slow", "slow", "reset", "reset", "reset")
-LOSSES = ("flush", "kill", "kill", "restart")
+PAIR_CUT_FAULTS = ("cut pair", "cut pair", "cut")
+DELAY_FAULTS = ("slow", "isolate")
+RESET_FAULTS = ("slow", "slow", "reset", "reset", "reset")
+DATA_LOSS_FAULTS = ("flush", "kill", "kill", "restart")
 
 CAUGHT = (
     sharing_breakage(
@@ -104,8 +104,8 @@ CAUGHT = (
         20_000,
         (Coordinator, "renew", renew_without_a_lease),
         first=32,
-        kinds=EXILES,
-        seconds=SHORT,
+        kinds=PAIR_CUT_FAULTS,
+        seconds=SHORT_SECONDS,
     ),
     sharing_breakage(
         1,
@@ -114,7 +114,7 @@ CAUGHT = (
         (SessionLease, "extend", extend_from_response_time),
         (politics.sharing.item_term, "SESSION_LEASES", 1.0),  # so that a response can be late enough
         first=511,
-        kinds=SLOW,
+        kinds=DELAY_FAULTS,
         seconds=30.0,
     ),
     sharing_breakage(
@@ -129,8 +129,8 @@ CAUGHT = (
         20_000,
         (ItemAgenda, "_with_items", ignore_lost_record),
         first=34,
-        kinds=LOSSES,
-        seconds=SHORT,
+        kinds=DATA_LOSS_FAULTS,
+        seconds=SHORT_SECONDS,
     ),
     sharing_breakage(
         5,
@@ -138,8 +138,8 @@ CAUGHT = (
         20_000,
         (LocalConnection, "__init__", outlives_its_lease),
         first=3,
-        kinds=EXILES,
-        seconds=SHORT,
+        kinds=PAIR_CUT_FAULTS,
+        seconds=SHORT_SECONDS,
     ),
     sharing_breakage(
         7,
@@ -147,7 +147,7 @@ CAUGHT = (
         20_000,
         (Consumer, "_next_local_item", report_results_of_any_round),
         first=37,
-        kinds=("part",),
+        kinds=("isolate",),
         seconds=30.0,
         world=BatchWorld,
     ),
@@ -157,7 +157,7 @@ CAUGHT = (
         10_000,
         (Coordinator, "_check_session", accept_any_session),
         first=117,
-        kinds=("part",),
+        kinds=("isolate",),
         world=BatchWorld,
     ),
 )
@@ -170,6 +170,6 @@ NEVER_CAUGHT = (
         "a consumer ends a session that it never confirmed",
         0,
         (SessionStream, "cancel", leave_unconfirmed_session),
-        kinds=RESETS,
+        kinds=RESET_FAULTS,
     ),
 )

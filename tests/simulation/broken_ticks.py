@@ -13,8 +13,8 @@ from politics.worker.cron import ticks
 from politics.worker.cron.agenda import TickAgenda, TickNote
 from politics.worker.cron.ticks import RAN, RUNNING, Tick, TickPolicy, TickTurn
 from politics.worker.executor import AgendaExecutor
-from tests.simulation.breakages import LONG, SHORT, Breakage
-from tests.simulation.ticks import LEAPS, TICKS, ChangeWorld, TickWorld
+from tests.simulation.breakages import LONG_SECONDS, SHORT_SECONDS, Breakage
+from tests.simulation.ticks import LOSSLESS_TICK_FAULTS, TICK_FAULTS, ScheduleChangeWorld, TickWorld
 
 _note, _next_turn, _ended, _choose, _record = Tick.note, ticks.next_turn, ticks.ended, ticks._choose, LeaseCell.record
 _end = TickAgenda.end
@@ -28,7 +28,7 @@ def own_clock(known: Tick | None, _seen: Tick | None, _wall: int) -> Tick | None
     return known
 
 
-def set_back(known: Tick | None, rules: TickPolicy, wall: int, **more: Any) -> TickTurn:
+def watermark_follows_clock(known: Tick | None, rules: TickPolicy, wall: int, **more: Any) -> TickTurn:
     if known and known.work != RUNNING:
         known = replace(known, at=min(known.at, wall), through=min(known.through, wall))
     return _next_turn(known, rules, wall, **more)
@@ -50,7 +50,7 @@ def drops_what_the_old_schedule_missed(
     return replace(known, through=max(known.passed, since)), rules
 
 
-def unmarked(*args: Any, **kwargs: Any) -> TickTurn:
+def rerun_unmarked(*args: Any, **kwargs: Any) -> TickTurn:
     return replace(_next_turn(*args, **kwargs), takeover=False)
 
 
@@ -94,114 +94,120 @@ def pause_comes_too_late(self: AgendaExecutor, lead: LeaseTerm) -> Assignment | 
     return assignment if not assignment.needs_write or self.record(lead, assignment) else None
 
 
-LOSSES = ("flush", "restart", "kill", "kill", "stop", "pause", "clock")
+DATA_LOSS_FAULTS = ("flush", "restart", "kill", "kill", "stop", "pause", "clock")
 
 
-def of_ticks(
+def tick_breakage(
     what: str,
     within: int,
     *patches: tuple[Any, str, Any],
     rule: str = "ticks",
     first: int = 0,
-    kinds: tuple[str, ...] = TICKS,
-    seconds: float = LONG,
+    kinds: tuple[str, ...] = TICK_FAULTS,
+    seconds: float = LONG_SECONDS,
     world: type[TickWorld] = TickWorld,
 ) -> Breakage:
     return Breakage(rule, what, within, patches, kinds, first, world, seconds)
 
 
 CAUGHT = (
-    of_ticks(
+    tick_breakage(
         "a tick is not recorded before it runs",
         50_000,
         (Tick, "note", not_written),
         first=9,
-        seconds=SHORT,
+        seconds=SHORT_SECONDS,
     ),
-    of_ticks(
+    tick_breakage(
         "a successor continues from its own clock instead of the recorded tick",
         20_000,
         (ticks, "merge", own_clock),
         first=3,
     ),
-    of_ticks("a clock that is set back repeats ticks", 100_000, (ticks, "next_turn", set_back)),
-    of_ticks(
+    tick_breakage("a clock that is set back repeats ticks", 100_000, (ticks, "next_turn", watermark_follows_clock)),
+    tick_breakage(
         "a changed schedule catches up on ticks that the old one did not have",
         20_000,
         (ticks, "after_change", backfills_new_schedule),
         first=10,
-        kinds=LEAPS,
-        world=ChangeWorld,
+        kinds=LOSSLESS_TICK_FAULTS,
+        world=ScheduleChangeWorld,
     ),
-    of_ticks(
+    tick_breakage(
         "a changed schedule drops all missed ticks",
         50_000,
         (ticks, "after_change", drops_what_the_old_schedule_missed),
         first=5,
-        kinds=LEAPS,
-        seconds=SHORT,
-        world=ChangeWorld,
+        kinds=LOSSLESS_TICK_FAULTS,
+        seconds=SHORT_SECONDS,
+        world=ScheduleChangeWorld,
     ),
-    of_ticks("a rerun is not marked as a takeover", 50_000, (ticks, "next_turn", unmarked), first=5, seconds=SHORT),
-    of_ticks(
+    tick_breakage(
+        "a rerun is not marked as a takeover",
+        50_000,
+        (ticks, "next_turn", rerun_unmarked),
+        first=5,
+        seconds=SHORT_SECONDS,
+    ),
+    tick_breakage(
         "a tick that a lost leader may have started is not marked as a takeover",
         50_000,
         (ticks, "next_turn", without_doubt),
         first=32,
-        kinds=LOSSES,
+        kinds=DATA_LOSS_FAULTS,
     ),
-    of_ticks(
+    tick_breakage(
         "a tick that a lost leader may have started is rerun although reruns are disabled",
         50_000,
         (ticks, "_choose", reruns_in_doubt_tick),
         first=75,
         kinds=("flush", "flush", "kill", "kill"),
     ),
-    of_ticks(
+    tick_breakage(
         "a tick that fired during the previous run is caught up", 20_000, (ticks, "ended", overrun_is_missed), first=1
     ),
-    of_ticks(
+    tick_breakage(
         "skipped ticks are not reported",
         50_000,
         (AgendaExecutor, "_report_skipped", lambda *_args: None),
-        seconds=SHORT,
+        seconds=SHORT_SECONDS,
     ),
-    of_ticks(
+    tick_breakage(
         "skipped ticks leave the record before they are reported",
         100_000,
         (TickNote, "__call__", forgets_before_reporting),
         first=5,
-        seconds=SHORT,
+        seconds=SHORT_SECONDS,
     ),
-    of_ticks(
+    tick_breakage(
         "skipped ticks are forgotten before they are recorded",
         100_000,
         (TickAgenda, "end", counts_what_is_not_written),
         first=3,
-        seconds=SHORT,
+        seconds=SHORT_SECONDS,
     ),
-    of_ticks("an executed trigger is not recorded", 20_000, (Tick, "note", trigger_not_remembered), first=3),
-    of_ticks(
+    tick_breakage("an executed trigger is not recorded", 20_000, (Tick, "note", trigger_not_remembered), first=3),
+    tick_breakage(
         "a triggered run collides with a later tick, or skips one",
         100_000,
         (ticks, "_instant_for_trigger", trigger_ignores_schedule),
         first=69,
-        seconds=SHORT,
+        seconds=SHORT_SECONDS,
     ),
-    of_ticks(
+    tick_breakage(
         "a successor drops operator commands",
         20_000,
         (LeaseCell, "record", successor_without_orders),
         rule="orders",
         first=8,
     ),
-    of_ticks(
+    tick_breakage(
         "a holder overwrites the commands in a vacant record with older ones",
         50_000,
         (election.term, "merge_orders", old_orders),
         rule="orders",
     ),
-    of_ticks(
+    tick_breakage(
         "a pause found while recording a tick does not stop that tick",
         50_000,
         (AgendaExecutor, "next", pause_comes_too_late),

@@ -10,17 +10,17 @@ from election import Event
 from election.events import EventKind
 from politics.worker.attempts import MAX_CRASHES, Attempts
 from politics.worker.cron import ticks
-from tests.simulation.broken_ticks import of_ticks
+from tests.simulation.broken_ticks import tick_breakage
 from tests.simulation.threads import Process
-from tests.simulation.ticks import STEP, TickWorld
-from tests.simulation.world import LEADER, Broken, Fault
+from tests.simulation.ticks import STEP_MS, TickWorld
+from tests.simulation.world import LEADER, Fault, InvariantViolation
 
-HANDOVERS = ("ask", "stop", "halt", "resume", "resume", "resume")
+HANDOVER_FAULTS = ("resign", "stop", "pause group", "resume group", "resume group", "resume group")
 """Graceful handovers and pauses. No record is lost, and only the job itself kills processes."""
-WIPES = ("halt", "wipe", "wipe")
+LOST_PAUSE_FAULTS = ("pause group", "kill and flush", "kill and flush")
 """Pauses, and the loss of the record together with its holder."""
 NOTICED_SECONDS = 1.0
-"""Every standby has read a pause after this long."""
+"""The time within which every standby sees a pause."""
 
 
 class CrashWorld(TickWorld):
@@ -31,7 +31,7 @@ class CrashWorld(TickWorld):
 
     def __init__(self, *args: Any, **more: Any) -> None:
         self.crashes = Counter[int]()
-        self.given_up = 0
+        self.failed_ticks = 0
         super().__init__(*args, **more)
         self.rules = replace(self.rules, rerun=True)
 
@@ -39,13 +39,13 @@ class CrashWorld(TickWorld):
         super().slot_started(term)
         tick, process = term.iteration, self.current_process()
         if term.takeover and 0 <= self.paused_at < self.now - NOTICED_SECONDS:
-            self.broken = Broken(f"tick {tick} was rerun during a pause")
+            self.violation = InvariantViolation(f"tick {tick} was rerun during a pause")
         if self.crashes[tick] >= MAX_CRASHES:
-            self.broken = Broken(f"tick {tick} was rerun after {MAX_CRASHES} crashes")
-        if tick % (2 * STEP):
+            self.violation = InvariantViolation(f"tick {tick} was rerun after {MAX_CRASHES} crashes")
+        if tick % (2 * STEP_MS):
             self.crashes[tick] += 1
             self.after(0.0, self.crash, process)
-        elif self.account(tick).started <= MAX_CRASHES:
+        elif self.history(tick).started <= MAX_CRASHES:
             term._lease.ask_to_stop("deploying")
         term.lost.wait(0.01)
         term.check()
@@ -53,16 +53,18 @@ class CrashWorld(TickWorld):
     def crash(self, process: Process) -> None:
         """Kill a process, and start a replacement as a service manager would."""
         self.workers = [pair for pair in self.workers if pair[0] is not process]
-        self.acted, self.quiet_since = True, max(self.quiet_since, self.now)
+        self.needs_check, self.quiet_since = True, max(self.quiet_since, self.now)
         process.die()
-        self.after(0.1, self.bear)
+        self.after(0.1, self.start_worker)
 
     def _end(self, tick: int, event: Event) -> None:
         super()._end(tick, event)
         if event.kind is EventKind.SLOT_FAILED:
-            self.given_up += 1
+            self.failed_ticks += 1
             if self.crashes[tick] < MAX_CRASHES:
-                self.broken = Broken(f"tick {tick} was marked as failed after {self.crashes[tick]} crashes")
+                self.violation = InvariantViolation(
+                    f"tick {tick} was marked as failed after {self.crashes[tick]} crashes"
+                )
 
     def finish(self) -> None:
         """Crashes never stop here, so the group need not have caught up at the end."""
@@ -73,19 +75,19 @@ class PauseWorld(TickWorld):
 
     seen_pause = False
 
-    def strike(self, fault: Fault) -> None:
-        if fault.kind == "wipe":
+    def inject(self, fault: Fault) -> None:
+        if fault.kind == "kill and flush":
             self.seen_pause |= 0 <= self.paused_at < self.now - NOTICED_SECONDS
             kill = replace(fault, kind="kill", who=LEADER)
-            if self.victim(kill) != self.workers[0]:  # the guarantee needs one worker that keeps running
-                super().strike(kill)
+            if self.fault_target(kill) != self.workers[0]:  # the guarantee needs one worker that keeps running
+                super().inject(kill)
             fault = replace(fault, kind="flush")
-        super().strike(fault)
+        super().inject(fault)
 
     def slot_started(self, term: politics.Term) -> None:
         super().slot_started(term)
         if self.seen_pause:
-            self.broken = Broken(f"tick {term.iteration} started although the group was paused")
+            self.violation = InvariantViolation(f"tick {term.iteration} started although the group was paused")
 
 
 _next_turn = ticks.next_turn
@@ -97,19 +99,19 @@ def reruns_during_a_pause(known: ticks.Tick | None, *args: Any, paused: bool, **
 
 CAUGHT = (
     *(
-        of_ticks(what, 50_000, patch, rule="crashes", kinds=HANDOVERS, seconds=30.0, world=CrashWorld)
+        tick_breakage(what, 50_000, patch, rule="crashes", kinds=HANDOVER_FAULTS, seconds=30.0, world=CrashWorld)
         for what, patch in {
             "the count is not stored": (Attempts, "note", lambda _self: {}),
             "a graceful handover counts": (politics.worker.cron.agenda, "implies_crash", lambda _record, _me: True),
             "a pause does not stop reruns": (ticks, "next_turn", reruns_during_a_pause),
         }.items()
     ),
-    of_ticks(
+    tick_breakage(
         "a lost pause is not restored",
         50_000,
         (election.cell, "orders_to_restore", lambda _known, _found: {}),
         rule="orders",
-        kinds=WIPES,
+        kinds=LOST_PAUSE_FAULTS,
         seconds=30.0,
         world=PauseWorld,
     ),

@@ -9,16 +9,16 @@ import politics
 import politics.worker.campaign
 from tests.simulation.breakages import Breakage
 from tests.simulation.threads import Process
-from tests.simulation.world import Broken, World
+from tests.simulation.world import InvariantViolation, World
 
-HARMLESS_FAULTS = ("ask", "ask", "fork")
+HARMLESS_FAULTS = ("resign", "resign", "fork")
 """Faults that never prevent a process from leading."""
 MAX_FAILED_SLOTS = 6
 """The most slots that a failing process may run while healthy ones stand by. Detection takes four."""
 
 
-class SickWorld(World):
-    """The job fails in every second process. Those must leave most slots to the healthy ones."""
+class FailingHostWorld(World):
+    """The job fails in every second process. The failing processes must leave most slots to the healthy ones."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -30,7 +30,7 @@ class SickWorld(World):
             return super().must_fail(term, again)
         self.failures[process] += 1
         if self.failures[process] > MAX_FAILED_SLOTS:
-            self.broken = Broken(
+            self.violation = InvariantViolation(
                 f"one process failed {MAX_FAILED_SLOTS} times while others stood by, at {self.now:.3f}"
             )
         return True
@@ -43,7 +43,7 @@ CAUGHT = (
         50_000,
         ((politics.worker.campaign, "should_yield", lambda _failures, rivals: False),),
         HARMLESS_FAULTS,
-        world=SickWorld,
+        world=FailingHostWorld,
     ),
     Breakage(
         "failures",
@@ -51,6 +51,6 @@ CAUGHT = (
         50_000,
         ((politics.worker.campaign, "failure_backoff", lambda _failures, poll, longest: 0.0),),
         HARMLESS_FAULTS,
-        world=SickWorld,
+        world=FailingHostWorld,
     ),
 )

@@ -14,12 +14,12 @@ from election import Candidate
 from election.rules import HINTED_POLL_FACTOR
 from tests.simulation.store import DRIFT, TTL, Link
 from tests.simulation.threads import Event, Process, Thread
-from tests.simulation.world import KINDS, Broken, Fault, World
+from tests.simulation.world import STANDARD_FAULTS, Fault, InvariantViolation, World
 
-HINT_FAULTS = ("mute", "mute", "mute", "noise", "unplug")
+STREAM_FAULTS = ("mute", "mute", "mute", "noise", "unplug")
 """`mute` drops notifications silently, `noise` sends spurious ones, and `unplug` visibly disconnects the stream."""
-HINTS = (*KINDS, *HINT_FAULTS, *HINT_FAULTS)
-CALM = ("kill", "kill", "stop", *HINT_FAULTS)
+HINT_FAULTS = (*STANDARD_FAULTS, *STREAM_FAULTS, *STREAM_FAULTS)
+HEALTHY_STORE_FAULTS = ("kill", "kill", "stop", *STREAM_FAULTS)
 """Crashes and stops with a healthy store and network, where the failover time has a known bound."""
 
 
@@ -30,34 +30,34 @@ class HintLink(Link):
         super().__init__(process)
         self.watches: list[SimHints] = []
         self._inbox: deque[SimHints] = deque()
-        self._news = Event()
+        self._inbox_ready = Event()
         assert isinstance(self.world, HintWorld)
         self.world.links.append(self)
 
-    def watch(self, name: str, news: Callable[[], object]) -> "SimHints":
+    def watch(self, name: str, notify: Callable[[], object]) -> "SimHints":
         if not self.watches:
             Thread(self._listen).start()
-        hints = SimHints(self, name, news)
+        hints = SimHints(self, name, notify)
         self.watches.append(hints)
         return hints
 
     def arrive(self, hints: "SimHints") -> None:
         self._inbox.append(hints)
-        self._news.set()
+        self._inbox_ready.set()
 
     def _listen(self) -> None:
         while self.watches:
-            self._news.clear()
+            self._inbox_ready.clear()
             while self._inbox:
-                self._inbox.popleft().news()
-            self._news.wait_until(1e9)
+                self._inbox.popleft().notify()
+            self._inbox_ready.wait_until(1e9)
 
 
 class SimHints:
     """The subscription that `HintLink.watch` returns. It reports `live` even while notifications are muted."""
 
-    def __init__(self, link: HintLink, name: str, news: Callable[[], object]) -> None:
-        self.link, self.name, self.news = link, name, news
+    def __init__(self, link: HintLink, name: str, notify: Callable[[], object]) -> None:
+        self.link, self.name, self.notify = link, name, notify
 
     @property
     def live(self) -> bool:
@@ -68,7 +68,7 @@ class SimHints:
     def close(self) -> None:
         if self in self.link.watches:
             self.link.watches.remove(self)
-            self.link.arrive(self)  # the last one ends the thread
+            self.link.arrive(self)  # wake the listener, which exits after the last subscription
 
 
 class HintWorld(World):
@@ -76,17 +76,17 @@ class HintWorld(World):
 
     link = HintLink
     poll = TTL / 14
-    lost_hint = (HINTED_POLL_FACTOR - 1) * TTL / 14
+    lost_hint_delay = (HINTED_POLL_FACTOR - 1) * TTL / 14
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
         super().__init__(seed, faults, seconds, **more)
         self.hint_rng = random.Random(f"hints {seed}")
         self.links: list[HintLink] = []
-        self.muted_until = self.unplugged_until = self.rough_until = 0.0
+        self.muted_until = self.unplugged_until = self.faulty_until = 0.0
         self.hints = self.lost_hints = self.other_faults = self.replaced = 0
         self.store.landed = lambda name, _before, _data: self.changed(name)
 
-    def watch(self, candidate: Candidate) -> None:
+    def observe(self, candidate: Candidate) -> None:
         """Disable the observer of the empty cell, which would poll constantly."""
 
     def changed(self, name: str) -> None:
@@ -102,37 +102,38 @@ class HintWorld(World):
         if self.now < max(self.muted_until, self.unplugged_until):
             self.lost_hints += 1
             return
-        rough = self.now < self.rough_until
+        faulty = self.now < self.faulty_until
         for _ in range(self.hint_rng.choice([1, 1, 1, 2])):
-            late = self.hint_rng.choice([0.01, 0.5, 2.0]) * self.hint_rng.random() * TTL if rough else 0.0
+            late = self.hint_rng.choice([0.01, 0.5, 2.0]) * self.hint_rng.random() * TTL if faulty else 0.0
             self.after(late + self.hint_rng.uniform(0.0005, 0.005), hints.link.arrive, hints)
 
-    def storm(self, until: float) -> None:
+    def send_spurious(self, until: float) -> None:
         """Send hundreds of spurious notifications per second."""
         for link in self.links:
             for hints in link.watches:
                 self.after(0.0, link.arrive, hints)
         if self.now < until:
-            self.after(0.003, self.storm, until)
+            self.after(0.003, self.send_spurious, until)
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         if not self.workers:
             return
-        process, _ = self.victim(fault)
+        process, _ = self.fault_target(fault)
         end = self.now + fault.seconds
-        gone = fault.kind in ("kill", "stop") and any(
+        ends_leader = fault.kind in ("kill", "stop") and any(
             owner is process and term.name == "job" and self.valid(owner, term) for owner, term in self.claims
         )
-        calm, notified = self.now > self.rough_until + TTL, self.now > max(self.muted_until, self.unplugged_until) + TTL
-        if gone and self.hint_rng.random() < 0.5:  # drop the notification too
+        calm = self.now > self.faulty_until + TTL
+        notified = self.now > max(self.muted_until, self.unplugged_until) + TTL
+        if ends_leader and self.hint_rng.random() < 0.5:  # drop the notification too
             self.muted_until = max(self.muted_until, self.now + TTL)
             notified = False
-        super().strike(fault)
+        super().inject(fault)
         match fault.kind:
             case "mute":
                 self.muted_until = max(self.muted_until, end + TTL)
             case "noise":
-                self.storm(self.now + min(fault.seconds, 0.3))
+                self.send_spurious(self.now + min(fault.seconds, 0.3))
             case "unplug":
                 self.unplugged_until = max(self.unplugged_until, end)
                 for at in (0.0, end - self.now):
@@ -141,9 +142,9 @@ class HintWorld(World):
                             self.after(at, link.arrive, hints)
             case _:
                 self.other_faults += 1
-                self.rough_until = max(self.rough_until, end)
+                self.faulty_until = max(self.faulty_until, end)
         self.quiet_since = max(self.quiet_since, self.muted_until)
-        if gone and calm and (fault.kind == "stop" or notified):
+        if ends_leader and calm and (fault.kind == "stop" or notified):
             # Either the standbys were notified of its last renewal, or a poll will find that it resigned.
             within = (
                 TTL * (1 + DRIFT) / (1 - DRIFT) + self.poll
@@ -156,5 +157,7 @@ class HintWorld(World):
         """Check that there has been a leader after `since`, unless another fault intervened."""
         if other_faults == self.other_faults:
             self.replaced += 1
-            if self.led_at <= since:
-                self.broken = Broken(f"no leader at {self.now:.3f}, and the last one left at {since:.3f}")
+            if self.last_leader_at <= since:
+                self.violation = InvariantViolation(
+                    f"no leader at {self.now:.3f}, and the last one left at {since:.3f}"
+                )

@@ -17,13 +17,13 @@ from politics.leading import lease_server
 from tests.simulation import threads
 from tests.simulation.store import TTL
 from tests.simulation.threads import Process, Thread
-from tests.simulation.world import KINDS, Fault, World
+from tests.simulation.world import STANDARD_FAULTS, Fault, World
 
-NETWORK = (*KINDS, "kill", "kill", "reset", "reset", "part", "part", "exile")
+NETWORK_FAULTS = (*STANDARD_FAULTS, "kill", "kill", "reset", "reset", "isolate", "isolate", "cut pair")
 """The standard faults, plus three network faults.
 
-`reset` breaks a connection. `part` isolates a worker from the other workers but not from the store. `exile` isolates
-two workers from the store but not from each other.
+`reset` breaks a connection. `isolate` partitions a worker from the other workers but not from the store. `cut pair`
+partitions two workers from the store but not from each other.
 """
 KEEPALIVE_SECONDS = 1.5 * TTL
 """Seconds after which the kernel drops a silent connection."""
@@ -31,7 +31,7 @@ CHECK_INTERVAL_SECONDS = 0.05
 """Seconds between checks of all connections."""
 
 
-def here() -> NetworkWorld:
+def current_world() -> NetworkWorld:
     world = threads.world()
     assert isinstance(world, NetworkWorld)
     return world
@@ -49,14 +49,14 @@ class TcpConnection:
     """
 
     def __init__(self, address: Address, within: float, pool: set[Address]) -> None:
-        self.world = here()
+        self.world = current_world()
         self.client, (self.server, self.endpoint) = self.world.current_process(), self.world.served[address]
-        self.over = self.closed = False
-        self.apart_since: float | None = None
+        self.failed = self.closed = False
+        self.partitioned_since: float | None = None
         self.waiting: tuple[Thread, int] | None = None
         self.in_transit: deque[Callable[[], None]] = deque()
         self.inbox: deque[Callable[[], Any] | None] = deque()
-        self.news = threads.Event()
+        self.inbox_ready = threads.Event()
         self.left = False
         self.world.connections.append(self)
         if self.server.alive:
@@ -64,32 +64,32 @@ class TcpConnection:
             serving.process = self.server
             serving.start()
         if address not in pool:
-            self.ask(lambda: None, within)
+            self.request(lambda: None, within)
         if self.world.pools:
             pool.add(address)
 
     # The client's side.
 
-    def ask(self, call: Callable[[], Any], timeout: float | None = None) -> Any:
+    def request(self, call: Callable[[], Any], timeout: float | None = None) -> Any:
         """Run `call` on the server, and return its result or raise its exception.
 
         Raises:
             OSError: The connection is closed, or the call timed out.
         """
-        thread = self.world.here()
-        if self.over:
+        thread = self.world.current_thread()
+        if self.failed:
             raise ConnectionResetError
         self.waiting = thread, thread.waiting
         self.send(lambda: self.deliver(call))
         if timeout is not None:
             self.world.after(timeout, thread.resume, thread.waiting, TimeoutError())
-        answer = thread.suspend()
+        response = thread.suspend()
         self.waiting = None
-        if isinstance(answer, TimeoutError):
-            self.over = True  # the next response would belong to this call
-        if isinstance(answer, Exception):
-            raise answer
-        return answer[0]
+        if isinstance(response, TimeoutError):
+            self.failed = True  # the next response would belong to this call
+        if isinstance(response, Exception):
+            raise response
+        return response[0]
 
     def close(self) -> None:
         """Close the connection gracefully."""
@@ -100,7 +100,7 @@ class TcpConnection:
 
     def end(self) -> None:
         """Fail the pending call, if there is one."""
-        self.over = True
+        self.failed = True
         if self.waiting:
             self.world.after(0.0, self.waiting[0].resume, self.waiting[1], ConnectionResetError())
 
@@ -120,19 +120,19 @@ class TcpConnection:
             self.world.after(self.world.latency(), self.arrive)
 
     def arrive(self) -> None:
-        if self.world.apart(self.client, self.server) or self.world.lost():
+        if self.world.is_partitioned(self.client, self.server) or self.world.lost():
             self.world.after(0.05, self.arrive)  # retransmit
             return
         self.in_transit.popleft()()
         if self.in_transit:
             self.world.after(self.world.latency(), self.arrive)
 
-    def answer(self, answer: Any) -> None:
+    def respond(self, response: Any) -> None:
         """Deliver a response to the client, retransmitting as needed."""
-        if self.world.apart(self.client, self.server) or self.world.lost():
-            self.world.after(0.05, self.answer, answer)
+        if self.world.is_partitioned(self.client, self.server) or self.world.lost():
+            self.world.after(0.05, self.respond, response)
         elif self.waiting:
-            self.waiting[0].resume(self.waiting[1], answer)
+            self.waiting[0].resume(self.waiting[1], response)
 
     # The server's side.
 
@@ -143,26 +143,26 @@ class TcpConnection:
     def deliver(self, call: Callable[[], Any] | None) -> None:
         if self.server.alive:
             self.inbox.append(call)
-            self.news.set()
+            self.inbox_ready.set()
 
     def serve(self) -> None:
         """Handle calls in order until None signals the end of the connection."""
         stream: Stream | None = None
         while True:
             while not self.inbox:
-                self.news.clear()
-                self.news.wait_until(math.inf)
+                self.inbox_ready.clear()
+                self.inbox_ready.wait_until(math.inf)
             if (call := self.inbox.popleft()) is None:
                 break
-            answer: Any
+            response: Any
             try:
-                answer = (call(),)
+                response = (call(),)
             except Exception as exc:  # noqa: BLE001 - re-raised in the client
-                answer = exc
+                response = exc
             else:
-                stream = answer[0] if isinstance(answer[0], Stream) else stream
-            self.world.after(self.world.latency(), self.answer, answer)
-            if stream and isinstance(answer, Exception):
+                stream = response[0] if isinstance(response[0], Stream) else stream
+            self.world.after(self.world.latency(), self.respond, response)
+            if stream and isinstance(response, Exception):
                 break
         if stream:
             stream.left = self.left
@@ -178,7 +178,7 @@ class SimClient:
 
     def stream(self, address: Address, method: str, args: Sequence[Any], *, within: float) -> SimStream:
         connection = TcpConnection(address, self.connect_timeout, set())
-        return SimStream(connection, connection.ask(lambda: getattr(connection.endpoint, method)(*args), within))
+        return SimStream(connection, connection.request(lambda: getattr(connection.endpoint, method)(*args), within))
 
 
 class SimStream:
@@ -189,7 +189,7 @@ class SimStream:
         self.close = connection.close
 
     def next_batch(self, timeout: float) -> Any:
-        return self.connection.ask(self.stream.next_batch, timeout)
+        return self.connection.request(self.stream.next_batch, timeout)
 
 
 class SimCall:
@@ -205,7 +205,7 @@ class SimCall:
 
     def result(self) -> Any:
         try:
-            return self.connection.ask(self.call, self.within)
+            return self.connection.request(self.call, self.within)
         finally:
             self.connection.reset()
 
@@ -216,7 +216,7 @@ class SimServer:
     host, hosts = "", ["host"]
 
     def __init__(self, **_: Any) -> None:
-        self.world = here()
+        self.world = current_world()
         self.port = next(self.world.ports)
 
     def serve(self, endpoint: Any, name: str) -> str:
@@ -238,45 +238,47 @@ class NetworkWorld(World):
         self.served: dict[Address, tuple[Process, Any]] = {}
         self.ports = itertools.count(1)
         self.connections: list[TcpConnection] = []
-        self.parted: dict[Process, float] = {}
+        self.isolated_until: dict[Process, float] = {}
         super().__init__(seed, faults, seconds, **more)
-        self.after(CHECK_INTERVAL_SECONDS, self.tend)
+        self.after(CHECK_INTERVAL_SECONDS, self.check_connections)
 
     @contextlib.contextmanager
-    def _reigning(self) -> Iterator[None]:
+    def _patched(self) -> Iterator[None]:
         calls = patch.object(politics.sharing.connections, "Call", SimCall)
-        with super()._reigning(), calls, patch.multiple(lease_server, Client=SimClient, Server=SimServer):
+        with super()._patched(), calls, patch.multiple(lease_server, Client=SimClient, Server=SimServer):
             yield
 
-    def apart(self, one: Process, other: Process) -> bool:
+    def is_partitioned(self, one: Process, other: Process) -> bool:
         """Return whether two processes are partitioned."""
-        return one is not other and self.now < max(self.parted.get(one, 0.0), self.parted.get(other, 0.0))
+        return one is not other and self.now < max(
+            self.isolated_until.get(one, 0.0), self.isolated_until.get(other, 0.0)
+        )
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         if fault.kind == "reset" and (alive := [peer for peer in self.connections if not peer.closed]):
             self.rng.choice(alive).reset()
         if self.workers:
-            process, _ = self.victim(fault)
-            if fault.kind == "part" or (fault.kind == "cut" and self.rng.random() < 0.5):
-                self.parted[process] = self.now + fault.seconds
-            if fault.kind == "exile":
+            process, _ = self.fault_target(fault)
+            if fault.kind == "isolate" or (fault.kind == "cut" and self.rng.random() < 0.5):
+                self.isolated_until[process] = self.now + fault.seconds
+            if fault.kind == "cut pair":
                 for peer in (process, self.rng.choice(self.workers)[0]):
                     peer.cut_until = self.now + 3 * fault.seconds
-        super().strike(fault)
+        super().inject(fault)
 
-    def tend(self) -> None:
+    def check_connections(self) -> None:
         """Act as the kernel: close the connections of dead processes, and time out silent ones."""
-        self.after(CHECK_INTERVAL_SECONDS, self.tend)
+        self.after(CHECK_INTERVAL_SECONDS, self.check_connections)
         for peer in self.connections:
             if not peer.client.alive and not peer.closed:
                 peer.close() if self.rng.random() < 0.8 else peer.reset()
-            elif not peer.server.alive and not peer.over:
+            elif not peer.server.alive and not peer.failed:
                 self.after(self.latency(), peer.end)
-                peer.over = True
-            elif not self.apart(peer.client, peer.server):
-                peer.apart_since = None
-            elif peer.apart_since is None:
-                peer.apart_since = self.now
-            elif self.now - peer.apart_since > KEEPALIVE_SECONDS:
+                peer.failed = True
+            elif not self.is_partitioned(peer.client, peer.server):
+                peer.partitioned_since = None
+            elif peer.partitioned_since is None:
+                peer.partitioned_since = self.now
+            elif self.now - peer.partitioned_since > KEEPALIVE_SECONDS:
                 peer.reset()
-        self.connections = [peer for peer in self.connections if not (peer.closed and peer.over)]
+        self.connections = [peer for peer in self.connections if not (peer.closed and peer.failed)]

@@ -4,18 +4,18 @@ import politics.worker.preference
 import politics.worker.priority
 from politics.worker.priority import BID, Standing
 from tests.simulation.breakages import Breakage
-from tests.simulation.failing_hosts import SickWorld
+from tests.simulation.failing_hosts import FailingHostWorld
 from tests.simulation.store import TTL
-from tests.simulation.world import ITERATION, Broken, World
+from tests.simulation.world import ITERATION, InvariantViolation, World
 
-DEPLOYS = ("ask", "stop")
+DEPLOY_FAULTS = ("resign", "stop")
 """Graceful handovers and restarts."""
-HARMLESS = ("fork",)
+HARMLESS_FAULTS = ("fork",)
 """Faults that end no term."""
 FIRST_PID = 100
 
 
-class RankedWorld(World):
+class PriorityWorld(World):
     """Workers have three different priorities. The usual guarantees hold under all faults."""
 
     def prepare(self, process, worker):
@@ -40,10 +40,12 @@ class PreferredWorld(World):
         if self.now > self.quiet_since + 2 * ITERATION:
             self.checked_slots += 1
             if not any(worker.leader_priority for process, worker in self.workers if process is self.current_process()):
-                self.broken = Broken(f"slot {term.iteration} did not run on the preferred worker, at {self.now:.3f}")
+                self.violation = InvariantViolation(
+                    f"slot {term.iteration} did not run on the preferred worker, at {self.now:.3f}"
+                )
 
 
-class FailingPreferredWorld(SickWorld):
+class FailingPreferredWorld(FailingHostWorld):
     """The job always fails on the preferred worker, which may still run only a few slots."""
 
     def prepare(self, process, worker):
@@ -67,7 +69,7 @@ class FlappingWorld(World):
     def claim(self, process, term):
         super().claim(process, term)
         if term.name == "job" and self.now > self.FLAPS_FROM:
-            self.broken = Broken(f"a healthy sticky leader was replaced at {self.now:.3f}")
+            self.violation = InvariantViolation(f"a healthy sticky leader was replaced at {self.now:.3f}")
 
 
 _after_poll = Standing.after_poll
@@ -87,27 +89,27 @@ CAUGHT = tuple(
         (
             "a sticky leader ignores bids",
             (politics.worker.preference, "is_outbid", lambda *_: False),
-            DEPLOYS, PreferredWorld, 20.0,
+            DEPLOY_FAULTS, PreferredWorld, 20.0,
         ),
         (
             "a bidder gets no head start",
             (politics.worker.priority, "HEAD_START_POLLS", 0),
-            DEPLOYS, PreferredWorld, 20.0,
+            DEPLOY_FAULTS, PreferredWorld, 20.0,
         ),
         (
             "a failing worker keeps its priority",
             (politics.worker.priority, "MAX_PENALTY_RUNS", 0),
-            HARMLESS, FailingPreferredWorld, 50.0,
+            HARMLESS_FAULTS, FailingPreferredWorld, 50.0,
         ),
         (
             "a worker bids as soon as it is available",
             (Standing, "after_poll", available_immediately),
-            HARMLESS, FlappingWorld, 25.0,
+            HARMLESS_FAULTS, FlappingWorld, 25.0,
         ),
         (
             "a bid outlives its term",
             (politics.worker.priority, "read_bid", bid_of_any_term),
-            HARMLESS, FlappingWorld, 25.0,
+            HARMLESS_FAULTS, FlappingWorld, 25.0,
         ),
     )
 )  # fmt: skip

@@ -26,21 +26,10 @@ from tests.simulation.store import TIMEOUT, TTL, Store
 from tests.simulation.threads import Process, Threading, simulate
 from tests.simulation.world import Fault, World
 
-PROXIED = (
-    *["keep"] * 3,
-    *["restart"] * 3,
-    "pause",
-    "pause",
-    "cut",
-    "cut",
-    "slow",
-    "slow",
-    "loss",
-    "kill",
-    "stop",
-    "down",
-    "evict",
-)
+PROXY_FAULTS = (
+    *["hold swap"] * 3, *["restart"] * 3, "pause", "pause", "cut", "cut", "slow", "slow", "loss", "kill", "stop",
+    "down", "evict",
+)  # fmt: skip
 
 
 @dataclass
@@ -80,30 +69,30 @@ class ProxyWorld(World):
         self.strays = 0
         self.holding_back: set[Process] = set()
         """Processes whose next swap the proxy will hold back."""
-        self.kept: list[tuple[bytes, int, bytes]] = []
+        self.held_swaps: list[tuple[bytes, int, bytes]] = []
         """The held swaps, as (key, expected CAS ID, commands)."""
 
     @contextlib.contextmanager
-    def _reigning(self) -> Iterator[None]:
+    def _patched(self) -> Iterator[None]:
         place = election.stores.memcached.register
         with (
-            super()._reigning(),
+            super()._patched(),
             patch.object(place, "threading", Threading()),
             simulate(place, "fork_detector", self.fork_detector),
         ):
             yield
 
     def link(self, process: Process) -> MemcachedRegister:  # type: ignore[override]
-        with self.acting_for(process):
+        with self.as_process(process):
             return Link(process)
 
-    def strike(self, fault: Fault) -> None:
-        """Handle `keep`: the proxy holds back a stopping leader's last write while the server restarts."""
-        if fault.kind != "keep":
-            return super().strike(fault)
-        self.holding_back.add(self.victim(fault)[0])
+    def inject(self, fault: Fault) -> None:
+        """Handle `hold swap`: stop a leader, and delay its last write until the server has restarted."""
+        if fault.kind != "hold swap":
+            return super().inject(fault)
+        self.holding_back.add(self.fault_target(fault)[0])
         self.after(TIMEOUT, self.lose, replace(fault, kind="restart"))
-        return super().strike(replace(fault, kind="stop"))
+        return super().inject(replace(fault, kind="stop"))
 
     def serve(self, commands: bytes, process: Process | None = None) -> tuple[bytes, bytes] | None:
         """Execute the first command. Return its response and the remaining commands, or None if they are held back."""
@@ -119,16 +108,16 @@ class ProxyWorld(World):
             return b"".join(self.item(word) for word in words) + b"END\r\n", rest
         if command == b"cas" and process in self.holding_back:
             self.holding_back.discard(process)
-            self.kept.append((words[0], int(words[4]), commands))
+            self.held_swaps.append((words[0], int(words[4]), commands))
             return None
         size = int(words[3])
         version = self.store.swap(name_of(words[0]), rest[:size], int(words[4]) if command == b"cas" else None)
         if version:
-            for entry in [entry for entry in self.kept if entry[:2] == (words[0], version)]:
-                self.kept.remove(entry)
+            for entry in [entry for entry in self.held_swaps if entry[:2] == (words[0], version)]:
+                self.held_swaps.remove(entry)
                 self.after(0.3 * TTL * self.rng.random(), self.serve, entry[2])
             flags = self.flags[words[0], version] = int(words[1])
-            stray = flags not in (0, self.number())
+            stray = flags not in (0, self.current_flags())
             self.strays += stray
             self.store.losses += stray  # the record that was there is lost
         return b"STORED\r\n" if version else b"NOT_STORED\r\n", rest[size + 2 :]
@@ -140,7 +129,7 @@ class ProxyWorld(World):
             return b""
         return format_item_response(word, CachedItem(found[0], b"%d" % found[1], self.flags.get((word, found[1]), 0)))
 
-    def number(self) -> int:
+    def current_flags(self) -> int:
         """Return the item flags of the current server epoch, or 0 if it has no identity yet."""
         found = self.store.cells.get(name_of(IDENTITY_KEY))
         return epoch_flags(store_identity("memcached", found[0])) if found else 0
@@ -195,7 +184,7 @@ class Socket:
         """Send the commands and wait for all responses. After a timeout, the commands may still be applied."""
         world, process = self.process.world, self.process
         assert isinstance(world, ProxyWorld)
-        thread, responses = world.here(), list[bytes]()
+        thread, responses = world.current_thread(), list[bytes]()
         ticket = thread.waiting
 
         def land(commands: bytes) -> None:
@@ -241,13 +230,13 @@ def identity_of_another_server(self: RestartingStore, kind: str, now: float, rng
         self.cells[name_of(IDENTITY_KEY)] = kept
 
 
-def broken(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
-    return Breakage("8", what, 20_000, patches, PROXIED, first=9, world=ProxyWorld)
+def breakage(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
+    return Breakage("8", what, 20_000, patches, PROXY_FAULTS, first=9, world=ProxyWorld)
 
 
 CAUGHT = (
-    broken("a stray write is trusted", (connection, "demote_stray_write", trusts_stray_writes)),
-    broken(
+    breakage("a stray write is trusted", (connection, "demote_stray_write", trusts_stray_writes)),
+    breakage(
         "a proxy shards the keys, so the identity comes from another server",
         (RestartingStore, "lose", identity_of_another_server),
     ),

@@ -25,7 +25,7 @@ from election.stores.quorum.cells import (
 from election.stores.quorum.rules import Choice, Outcome, Round, Setup, Version
 from tests.simulation.store import DRIFT, TIMEOUT, Store
 from tests.simulation.threads import Process
-from tests.simulation.world import KINDS, Fault, World
+from tests.simulation.world import STANDARD_FAULTS, Fault, World
 
 SERVERS = 3
 CONTENDED_READS = 4
@@ -34,10 +34,13 @@ OVERTAKEN = -1
 """The version reported for a write that was overwritten before its version was read. It matches no cell."""
 OVERTAKE_PROBABILITY = 0.1
 """The probability that a write is reported as overtaken. The client cannot tell whether that is true."""
-QUORUM = (*(kind for kind in KINDS if kind != "twice"), "apart", "apart", "restart", "flush", "evict", "down")
+QUORUM_FAULTS = (
+    *(kind for kind in STANDARD_FAULTS if kind != "duplicate"), "cut server", "cut server", "restart", "flush", "evict",
+    "down",
+)  # fmt: skip
 """The standard faults, applied to one server at a time, plus partitions between a process and one server."""
-RESTARTS = ("restart", "restart", "restart", "apart", "apart", "kill", "pause", "cut", "down", "slow")
-"""Restarts, after which a server is soon trusted again, plus every fault that hides a server from a process."""
+RESTART_FAULTS = ("restart", "restart", "restart", "cut server", "cut server", "kill", "pause", "cut", "down", "slow")
+"""Restarts, which `remembers` reports only briefly, plus every fault that makes a server unreachable."""
 
 
 class QuorumView:
@@ -95,7 +98,7 @@ def _unique_ids(who: str) -> Any:
 class QuorumLink(Register):
     """One process's connections to all servers, modelled on the quorum adapter."""
 
-    remembering = SERVERS
+    servers_required = SERVERS
     """How many servers must report no data loss."""
 
     def __init__(self, process: Process) -> None:
@@ -119,7 +122,7 @@ class QuorumLink(Register):
     def remembers(self, seconds: float) -> bool:
         """Return whether no server lost data, and every lineage last read started on empty servers."""
         kept = [not s.lossy and self.world.now - s.started > seconds * (1 + DRIFT) + 0.1 for s in self.world.stores]
-        yes = sum(kept) >= self.remembering and all(map(is_first, self.lineages.values()))
+        yes = sum(kept) >= self.servers_required and all(map(is_first, self.lineages.values()))
         self.world.remembered += yes
         return yes
 
@@ -146,7 +149,7 @@ class QuorumLink(Register):
             return self._run(name, quorum_rules.repair(self.setup, found))[0] if behind else found
         silent = responses and len(responses) - responses.count(NO_RESPONSE) < self.setup.needed
         if found is Outcome.UNKNOWN or silent:
-            raise StoreUnavailable("simulated: not known")
+            raise StoreUnavailable("simulated: unknown outcome")
         return None
 
     def _run(self, name: str, work: Generator[Round, Sequence[Response], Any]) -> tuple[Any, list[Response]]:
@@ -154,20 +157,20 @@ class QuorumLink(Register):
         try:
             step = next(work)
             while True:
-                responses = self._ask(name, step)
+                responses = self._request(name, step)
                 step = work.send(responses)
         except StopIteration as end:
             return end.value, responses
 
-    def _ask(self, name: str, step: Round) -> list[Response]:
+    def _request(self, name: str, step: Round) -> list[Response]:
         """Send a round and wait for enough responses or the timeout. Late responses still update the returned list."""
         world = self.world
-        thread = world.here()
+        thread = world.current_thread()
         ticket = thread.waiting
         responses: list[Response] = [NO_RESPONSE] * SERVERS
 
         def respond(number: int, value: Response) -> None:
-            if world.now < self.process.cut_until or world.now < world.apart.get((self.process, number), 0):
+            if world.now < self.process.cut_until or world.now < world.server_cut_until.get((self.process, number), 0):
                 return
             if isinstance(step.requests[number], Write) and isinstance(value, tuple) and world.overtakes():
                 value = (value[0], OVERTAKEN)
@@ -178,7 +181,9 @@ class QuorumLink(Register):
 
         def land(number: int, connection: tuple[int, int]) -> None:
             server = world.stores[number]
-            blocked = max(self.process.cut_until, server.down_until, world.apart.get((self.process, number), 0))
+            blocked = max(
+                self.process.cut_until, server.down_until, world.server_cut_until.get((self.process, number), 0)
+            )
             if world.now < blocked:
                 if world.rng.random() < 0.5:
                     world.after(blocked - world.now + 0.01, land, number, connection)
@@ -221,11 +226,11 @@ class QuorumWorld(World):
         super().__init__(seed, faults, seconds, **more)
         self.stores = [Store() for _ in range(SERVERS)]
         self.store = QuorumView(self.stores)
-        self.apart = dict[tuple[Process, int], float]()
+        self.server_cut_until = dict[tuple[Process, int], float]()
         self.numbers = itertools.count(1)
         self.server_rng = random.Random(f"quorum {seed}")
         self.overtake_rng = random.Random(f"overtaken {seed}")
-        self.spared = self.remembered = self.overtaken = 0
+        self.losses_with_record = self.remembered = self.overtaken = 0
 
     def overtakes(self) -> bool:
         """Decide whether a write that was just applied is reported as overtaken."""
@@ -233,20 +238,20 @@ class QuorumWorld(World):
         self.overtaken += overtakes
         return overtakes
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         end = self.now + fault.seconds
         match fault.kind:
             case "down":
                 self.stores[self.server_rng.randrange(SERVERS)].down_until = end
-                self.strikes += 1
+                self.fault_count += 1
                 self.quiet_since = max(self.quiet_since, end)
-            case "apart" if self.workers:
-                self.apart[self.victim(fault)[0], self.server_rng.randrange(SERVERS)] = end
-                self.strikes += 1
+            case "cut server" if self.workers:
+                self.server_cut_until[self.fault_target(fault)[0], self.server_rng.randrange(SERVERS)] = end
+                self.fault_count += 1
                 self.quiet_since = max(self.quiet_since, end)
             case _:
-                super().strike(fault)
+                super().inject(fault)
 
     def lose_cells(self, fault: Fault) -> None:
-        self.spared += isinstance(self.store.get("job"), tuple)
+        self.losses_with_record += isinstance(self.store.get("job"), tuple)
         self.stores[self.server_rng.randrange(SERVERS)].lose(fault.kind, self.now, self.rng)

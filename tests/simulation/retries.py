@@ -14,15 +14,15 @@ from politics.worker.agenda import TRIGGER
 from politics.worker.attempts import Attempts
 from politics.worker.cron import ticks
 from tests.simulation.breakages import Breakage
-from tests.simulation.ticks import ENDS, STEP, TickWorld
-from tests.simulation.world import Broken, Fault, World, readable
+from tests.simulation.ticks import FINAL_EVENTS, STEP_MS, TickWorld
+from tests.simulation.world import Fault, InvariantViolation, World, decode_or_none
 
 POLICY = Retry(retries=2, backoff=0.3)
-FAILOVERS = ("kill", "kill", "stop", "ask", "cut", "trigger")
+FAILOVER_FAULTS = ("kill", "kill", "stop", "resign", "cut", "trigger")
 """Faults that lose no record."""
-BACKFILLS = ("kill", "stop", "ask", "cut", "clock", "backfill", "backfill", "backfill")
+BACKFILL_FAULTS = ("kill", "stop", "resign", "cut", "clock", "backfill", "backfill", "backfill")
 SLACK_MS = 500
-"""A decision is in the record this long after it was made."""
+"""The maximum delay between a decision and its write to the record."""
 
 
 class FailingJobs:
@@ -44,12 +44,12 @@ class FailingJobs:
 
     def count_retry(self, before: bytes | None, data: bytes, unit: str) -> bool:
         """Return whether this write starts a retry."""
-        old, new = (record.note if (record := readable(each or b"")) else {} for each in (before, data))
+        old, new = (record.note if (record := decode_or_none(each or b"")) else {} for each in (before, data))
         if unit not in old or old[unit] != new.get(unit) or old["work"] == "running" or new["work"] != "running":
             return False
         self.retries[new[unit]] += 1
         if self.retries[new[unit]] > POLICY.retries:
-            self.broken = Broken(f"{unit} {new[unit]} was retried more than {POLICY.retries} times")
+            self.violation = InvariantViolation(f"{unit} {new[unit]} was retried more than {POLICY.retries} times")
         return True
 
 
@@ -60,11 +60,11 @@ class SlotRetryWorld(FailingJobs, World):
         super().__init__(*args, **more)
         self.store.landed = lambda _name, before, data: self.count_retry(before, data, "slot")
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         data, version = self.store.cells.get("job", (b"", None))
-        if fault.kind == "trigger" and (record := readable(data)) and "slot" in record.note:
+        if fault.kind == "trigger" and (record := decode_or_none(data)) and "slot" in record.note:
             self.store.swap("job", replace(record, orders={TRIGGER: record.note["slot"]}).encode(), version)
-        super().strike(fault)
+        super().inject(fault)
 
 
 class ExtraRunWorld(TickWorld):
@@ -78,7 +78,9 @@ class ExtraRunWorld(TickWorld):
         earlier = self.last
         super().landed(name, before, data)
         if self.is_extra_run() and self.last.through > earlier.passed:
-            self.broken = Broken(f"the extra run {self.last.at} displaced ticks up to {self.last.through}")
+            self.violation = InvariantViolation(
+                f"the extra run {self.last.at} displaced ticks up to {self.last.through}"
+            )
 
     def is_extra_run(self) -> bool:
         return bool(self.last and (self.last.attempts.retries or self.last.backfill is not None))
@@ -94,9 +96,9 @@ class TickRetryWorld(FailingJobs, ExtraRunWorld):
         failed = self.last
         super().landed(name, before, data)
         if self.count_retry(before, data, "tick"):
-            wall = self.true_ms + self.wrong[self.holders[readable(data).holder]]
+            wall = self.true_ms + self.clock_errors[self.holders[decode_or_none(data).holder]]
             if not failed.attempts.retry_ms - 1 <= wall < failed.due + SLACK_MS:
-                self.broken = Broken(f"tick {failed.at} was retried at {wall}, too early or too late")
+                self.violation = InvariantViolation(f"tick {failed.at} was retried at {wall}, too early or too late")
 
 
 class BackfillWorld(ExtraRunWorld):
@@ -110,29 +112,31 @@ class BackfillWorld(ExtraRunWorld):
         self.backfills: dict[str, int] = {}
         super().__init__(*args, **more)
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         if fault.kind == "backfill":
-            tick = (self.true_ms // STEP + self.dice.choice([-3, 0, 1])) * STEP
-            self.operate({TRIGGER: [f"order {next(self.orders)}", tick]})
-        super().strike(fault)
+            tick = (self.true_ms // STEP_MS + self.tick_rng.choice([-3, 0, 1])) * STEP_MS
+            self.send_commands({TRIGGER: [f"order {next(self.order_ids)}", tick]})
+        super().inject(fault)
 
     def landed(self, name: str, before: bytes | None, data: bytes) -> None:
         super().landed(name, before, data)
         if name != "job":
             return
-        record, last = readable(data), self.last
+        record, last = decode_or_none(data), self.last
         if order := record.orders.get(TRIGGER):
-            self.ordered = order[0], self.quiet_since
+            self.pending_trigger = order[0], self.quiet_since
         if last and last.backfill is not None:
             if self.backfills.setdefault(last.trigger, last.at) != last.at:
-                self.broken = Broken(f"backfill {last.trigger!r} ran twice")
+                self.violation = InvariantViolation(f"backfill {last.trigger!r} ran twice")
             if record.note.get("work") == ticks.RUNNING:
-                self.broken = Broken(f"an older release would rerun backfill {last.trigger!r} as {last.at}")
+                self.violation = InvariantViolation(
+                    f"an older release would rerun backfill {last.trigger!r} as {last.at}"
+                )
 
-    def happened(self, event: Event) -> None:
+    def record_event(self, event: Event) -> None:
         tick = round(datetime.fromisoformat(event.tick).timestamp() * 1000) if event.tick else 0
-        if not (event.kind in (EventKind.SLOT_STARTED, *ENDS) and self.last and self.last.backfill == tick):
-            super().happened(event)
+        if not (event.kind in (EventKind.SLOT_STARTED, *FINAL_EVENTS) and self.last and self.last.backfill == tick):
+            super().record_event(event)
 
 
 _tick_turn, _slot_turn, _ended, _note = ticks.next_turn, slots.next_turn, ticks.ended, ticks.Tick.note
@@ -171,19 +175,19 @@ def triggered_slot_keeps_its_number(known, *args: Any, triggered: bool, **more: 
 
 NOT_COUNTED = (Attempts, "start_retry", lambda self: self.with_retry(0))
 BROKEN_RULES = {
-    (TickRetryWorld, FAILOVERS): {
+    (TickRetryWorld, FAILOVER_FAULTS): {
         "a tick's retries are not counted": NOT_COUNTED,
         "a tick's retry is not a takeover": (ticks, "next_turn", unmarked_tick),
         "a retry does not wait": (ticks, "next_turn", retries_at(lambda _due, _wall: True)),
         "a retry precedes a due tick": (ticks, "next_turn", retries_at(lambda due, wall: due <= wall)),
         "a retry displaces a tick": (ticks, "ended", overruns_like_a_tick),
     },
-    (SlotRetryWorld, FAILOVERS): {
+    (SlotRetryWorld, FAILOVER_FAULTS): {
         "a slot's retries are not counted": NOT_COUNTED,
         "a slot's retry is not a takeover": (politics.worker.agenda, "next_turn", unmarked_slot),
         "a triggered slot keeps its number": (politics.worker.agenda, "next_turn", triggered_slot_keeps_its_number),
     },
-    (BackfillWorld, BACKFILLS): {
+    (BackfillWorld, BACKFILL_FAULTS): {
         "a backfill is not a takeover": (ticks, "next_turn", unmarked_tick),
         "a future tick is backfilled": (ticks, "_may_backfill", lambda *_args: True),
         "a backfill displaces a tick": (ticks, "ended", overruns_like_a_tick),
@@ -195,8 +199,8 @@ CAUGHT = tuple(
     for (world, kinds), rules in BROKEN_RULES.items()
     for what, patch in rules.items()
 )
-ATTACKS = [
-    ("ticks that are retried", FAILOVERS, TickRetryWorld),
-    ("slots that are retried and triggered", FAILOVERS, SlotRetryWorld),
-    ("backfills", BACKFILLS, BackfillWorld),
+SIMULATIONS = [
+    ("ticks that are retried", FAILOVER_FAULTS, TickRetryWorld),
+    ("slots that are retried and triggered", FAILOVER_FAULTS, SlotRetryWorld),
+    ("backfills", BACKFILL_FAULTS, BackfillWorld),
 ]

@@ -17,10 +17,10 @@ from election.retries import retrying
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import TTL
 from tests.simulation.threads import Process, Threading
-from tests.simulation.world import KINDS, Fault, World
+from tests.simulation.world import STANDARD_FAULTS, Fault, World
 
-SHARED = (*KINDS, "ambush", "ambush", "ambush")
-"""The usual faults, and `ambush`: the next process that joins a shared lease is cut off, and the record is lost."""
+SHARED_LEASE_FAULTS = (*STANDARD_FAULTS, "cut joiner", "cut joiner", "cut joiner")
+"""The standard faults, plus `cut joiner`: partition the next process that joins the lease, and lose the record."""
 
 
 class SharedWorld(World):
@@ -29,11 +29,11 @@ class SharedWorld(World):
     def __init__(self, *args: Any, **more: Any) -> None:
         super().__init__(*args, **more)
         self.reads = self.joins = self.writes = 0
-        self.ambushes: list[float] = []
+        self.joiner_cuts: list[float] = []
 
     @contextlib.contextmanager
-    def _reigning(self) -> Iterator[None]:
-        with super()._reigning(), contextlib.ExitStack() as stack:
+    def _patched(self) -> Iterator[None]:
+        with super()._patched(), contextlib.ExitStack() as stack:
             stack.enter_context(patch.object(election.cell, "threading", Threading()))
             seeded = functools.partial(retrying, rng=self.jitter.random)
             stack.enter_context(patch.object(election.cell, "retrying", seeded))
@@ -49,10 +49,10 @@ class SharedWorld(World):
             term.lost.wait(self.rng.choice([0.1, 1.0, 3.0]) * self.rng.random() * TTL)
             term.resign()
 
-    def strike(self, fault: Fault) -> None:
-        if fault.kind == "ambush":
-            self.ambushes.append(fault.seconds)
-        super().strike(fault)
+    def inject(self, fault: Fault) -> None:
+        if fault.kind == "cut joiner":
+            self.joiner_cuts.append(fault.seconds)
+        super().inject(fault)
 
     def claim(self, process: Process, term: LeaseTerm) -> None:
         """Record a new term. A process that joins a shared lease gets the same fencing token as the other holders."""
@@ -62,18 +62,18 @@ class SharedWorld(World):
             if shares and term.fence == self.highest_fence.get("side"):
                 self.joins += 1
                 self.claims.append((process, term))
-                if self.ambushes:
-                    process.cut_until = self.now + self.ambushes.pop()
+                if self.joiner_cuts:
+                    process.cut_until = self.now + self.joiner_cuts.pop()
                     self.quiet_since = max(self.quiet_since, process.cut_until)
                     self.store.cells.pop("side", None)
                     self.store.losses, self.store.lossy = self.store.losses + 1, True
                 return
         super().claim(process, term)
 
-    def verify_alone(self, valid: list[tuple[Process, LeaseTerm]]) -> None:
+    def verify_exclusive(self, valid: list[tuple[Process, LeaseTerm]]) -> None:
         """Check mutual exclusion. The terms of one shared lease have the same fencing token and count as one."""
         shared = {term.fence: each for each in valid for term in [each[1]] if isinstance(term, SharedTerm)}
-        super().verify_alone([each for each in valid if not isinstance(each[1], SharedTerm)] + [*shared.values()])
+        super().verify_exclusive([each for each in valid if not isinstance(each[1], SharedTerm)] + [*shared.values()])
 
 
 _sharers, _init, _after_reading = rules.sharers, SharedCell.__init__, rules.after_reading
@@ -96,22 +96,24 @@ def loss_is_forgotten(others: frozenset[str], me: str, found: Record | None) -> 
     return others if found is None or found.state is State.VACANT else _after_reading(others, me, found)
 
 
-_HERE = election.locks.shared_lease
+_shared_lease = election.locks.shared_lease
 
 
-def broken(what: str, within: int, place: Any, name: str, instead: Any, first: int = 0) -> Breakage:
-    return Breakage("13", what, within, ((place, name, instead),), SHARED, first, SharedWorld)
+def breakage(what: str, within: int, place: Any, name: str, replacement: Any, first: int = 0) -> Breakage:
+    return Breakage("13", what, within, ((place, name, replacement),), SHARED_LEASE_FAULTS, first, SharedWorld)
 
 
 CAUGHT = (
-    broken("a reader joins an exclusive holder", 50_000, _HERE, "sharers", any_holder_shares),
-    broken("a departing reader releases the lease for all readers", 5_000, _HERE, "after_leaving", always_open),
-    broken("a reader's write drops the other readers", 5_000, _HERE, "with_me", lambda _others, me: {me}),
-    broken("readers reuse sequence numbers", 50_000, SharedCell, "__init__", numbers_repeat, first=5),
-    broken(
+    breakage("a reader joins an exclusive holder", 50_000, _shared_lease, "sharers", any_holder_shares),
+    breakage(
+        "a departing reader releases the lease for all readers", 5_000, _shared_lease, "after_leaving", always_open
+    ),
+    breakage("a reader's write drops the other readers", 5_000, _shared_lease, "with_me", lambda _others, me: {me}),
+    breakage("readers reuse sequence numbers", 50_000, SharedCell, "__init__", numbers_repeat, first=5),
+    breakage(
         "a reader restores a lost record without noting that others may have joined",
         100_000,
-        _HERE,
+        _shared_lease,
         "after_reading",
         loss_is_forgotten,
         first=40,

@@ -27,42 +27,42 @@ from tests.simulation import threads
 from tests.simulation.network import NetworkWorld
 from tests.simulation.store import TTL
 from tests.simulation.threads import Process, Threading, simulate
-from tests.simulation.world import ITERATION, Broken, Fault
+from tests.simulation.world import ITERATION, Fault, InvariantViolation
 
 BUCKETS = 6
-KILLS = ("kill",)
+KILL_FAULTS = ("kill",)
 """Workers die, and nothing else happens."""
 UNDELIVERED_SECONDS = 4 * TTL
 """Seconds within which a bucket must be reassigned if its consumer never received it."""
 
 
-class Sharing(StaticQueueWorker):
+class BucketWorker(StaticQueueWorker):
     """The worker under test."""
 
     group, iteration_length, lease_ttl, announce, buckets = "job", ITERATION, TTL, False, BUCKETS
 
     def perform(self, bucket: int, term: politics.Term) -> None:
-        world = here()
+        world = current_world()
         world.bucket_started(bucket, term)
         for _ in range(world.rng.choice([0, 1, 1, 3, 3, 15, 30])):
             term.check()
             term.remaining()
             if term.lost.wait(world.rng.uniform(0, 0.3)):
                 term.check()
-        world.accounts[term.iteration, bucket].done += 1
+        world.histories[term.iteration, bucket].done += 1
 
     def on_event(self, event: Event) -> None:
-        here().happened(event)
+        current_world().record_event(event)
 
 
-def here() -> SharingWorld:
+def current_world() -> SharingWorld:
     world = threads.world()
     assert isinstance(world, SharingWorld)
     return world
 
 
 @dataclass
-class Account:
+class RunHistory:
     """The history of one bucket in one slot.
 
     `started` and `done` are counts. `by`, `at` and `losses` describe the last start: the process, the time, and the
@@ -79,39 +79,41 @@ class Account:
 class SharingWorld(NetworkWorld):
     """A world whose workers share the buckets of each slot."""
 
-    worker: Any = Sharing
+    worker: Any = BucketWorker
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
         self.items: list[tuple[Process, ItemTerm]] = []
         self.fences: dict[int, int] = {}
-        self.known: set[int] = set()
-        self.unknown: dict[int, float] = {}
-        self.accounts: dict[tuple[int, int], Account] = {}
-        self.again = self.needless = self.slots = self.returned = 0
+        self.delivered: set[int] = set()
+        self.undelivered: dict[int, float] = {}
+        self.histories: dict[tuple[int, int], RunHistory] = {}
+        self.reruns = self.needless_reruns = self.slots = self.returned = 0
         super().__init__(seed, faults, seconds, **more)
 
     @contextlib.contextmanager
-    def _reigning(self) -> Iterator[None]:
-        with super()._reigning(), contextlib.ExitStack() as stack:
+    def _patched(self) -> Iterator[None]:
+        with super()._patched(), contextlib.ExitStack() as stack:
             for module in (politics.sharing.coordinator, politics.sharing.consumer):
                 stack.enter_context(patch.object(module, "threading", Threading()))
-            stack.enter_context(patch.object(politics.sharing.consumer, "ItemTerm", self.take))
+            stack.enter_context(patch.object(politics.sharing.consumer, "ItemTerm", self.make_item_term))
             stack.enter_context(simulate(politics.sharing.item_term, "fork_detector", self.fork_detector))
             yield
 
-    def take(self, *args: Any) -> ItemTerm:
+    def make_item_term(self, *args: Any) -> ItemTerm:
         """Create an item's term and record its owner."""
         item = ItemTerm(*args)
         self.items.append((self.current_process(), item))
         if item.fence <= (highest := self.fences.get(item.assignment.number, 0)) and item.held:
-            self.broken = Broken(f"bucket {item.assignment.number} has fence {item.fence} after {highest}")
+            self.violation = InvariantViolation(
+                f"bucket {item.assignment.number} has fence {item.fence} after {highest}"
+            )
         self.fences[item.assignment.number] = max(highest, item.fence)
-        self.known.add(item.fence)
+        self.delivered.add(item.fence)
         return item
 
-    def tend(self) -> None:
+    def check_connections(self) -> None:
         """Also check that every assignment reaches its consumer or is revoked soon. Otherwise the slot never ends."""
-        super().tend()
+        super().check_connections()
         tables = [
             endpoint.coordinator._table
             for process, endpoint in self.served.values()
@@ -120,46 +122,50 @@ class SharingWorld(NetworkWorld):
         assigned = {
             fence for table in tables for session in table.sessions.values() for fence in session.fences.values()
         }
-        self.unknown = {fence: self.unknown.get(fence, self.now) for fence in assigned - self.known}
-        if any(self.now - since > UNDELIVERED_SECONDS for since in self.unknown.values()):
-            self.broken = Broken(f"a consumer never learned about its bucket, at {self.now:.3f}")
+        self.undelivered = {fence: self.undelivered.get(fence, self.now) for fence in assigned - self.delivered}
+        if any(self.now - since > UNDELIVERED_SECONDS for since in self.undelivered.values()):
+            self.violation = InvariantViolation(f"a consumer never learned about its bucket, at {self.now:.3f}")
 
     # The verifier.
 
     def verify(self) -> None:
         """Also check that each bucket has at most one valid term. That can only change when a process has run."""
-        acted = self.acted
+        needs_check = self.needs_check
         super().verify()
-        if not acted:
+        if not needs_check:
             return
         self.items = [(process, item) for process, item in self.items if self.valid(process, item)]
         items = [item.assignment.number for _, item in self.items]
         if len(items) > len(set(items)):
             who = [(item.assignment.number, process.pid, item.fence) for process, item in self.items]
-            self.broken = Broken(f"several workers have one bucket at {self.now:.3f}: {sorted(who)}")
+            self.violation = InvariantViolation(f"several workers have one bucket at {self.now:.3f}: {sorted(who)}")
 
     def bucket_started(self, bucket: int, term: politics.Term) -> None:
         """Record that a bucket started, and check that a rerun is marked as a takeover."""
         if not self.valid(self.current_process(), term._lease):
-            self.accounts.setdefault((term.iteration, bucket), Account(losses=self.store.losses))
+            self.histories.setdefault((term.iteration, bucket), RunHistory(losses=self.store.losses))
             return
-        account = self.accounts.setdefault((term.iteration, bucket), Account(losses=self.store.losses))
-        if account.started and not term.takeover and account.losses == self.store.losses:
-            self.broken = Broken(f"bucket {bucket} of {term.iteration} started twice without takeover, at {self.now}")
-        self.again += account.started > 0
-        # A worker keeps its bucket through the death of one leader, but not of two in a row.
-        deaths = sum(account.at < process.died_at for process in self.processes if not process.alive)
-        self.needless += account.by is not None and account.by.alive and deaths < 2
-        account.by, account.at = self.current_process(), self.now
+        history = self.histories.setdefault((term.iteration, bucket), RunHistory(losses=self.store.losses))
+        if history.started and not term.takeover and history.losses == self.store.losses:
+            self.violation = InvariantViolation(
+                f"bucket {bucket} of {term.iteration} started twice without takeover, at {self.now}"
+            )
+        self.reruns += history.started > 0
+        # A worker keeps its bucket through one leader crash, but not through two in a row.
+        deaths = sum(history.at < process.died_at for process in self.processes if not process.alive)
+        self.needless_reruns += history.by is not None and history.by.alive and deaths < 2
+        history.by, history.at = self.current_process(), self.now
         self.takeovers += term.takeover
-        account.started += 1
-        account.losses = self.store.losses
+        history.started += 1
+        history.losses = self.store.losses
 
-    def happened(self, event: Event) -> None:
+    def record_event(self, event: Event) -> None:
         """Check that all buckets are done when a worker reports the end of a slot."""
         if event.kind is EventKind.SLOT_DONE:
             self.slots += 1
-            missing = [n for n in range(BUCKETS) if not self.accounts.get((event.slot or 0, n), Account()).done]
+            missing = [n for n in range(BUCKETS) if not self.histories.get((event.slot or 0, n), RunHistory()).done]
             if missing:
-                self.broken = Broken(f"slot {event.slot} ended without buckets {missing}, at {self.now:.3f}")
+                self.violation = InvariantViolation(
+                    f"slot {event.slot} ended without buckets {missing}, at {self.now:.3f}"
+                )
         self.returned += event.kind is EventKind.BUCKETS_RETURNED

@@ -48,7 +48,7 @@ class Store:
         else:
             self.lossy = True
 
-    def bring_back(self, cells: dict[str, tuple[bytes, int]], generation: str, now: float) -> None:
+    def restore(self, cells: dict[str, tuple[bytes, int]], generation: str, now: float) -> None:
         """Restore a backup. The version counter is rolled back too."""
         self.cells, self.generation = dict(cells), generation
         self.losses += 1
@@ -56,13 +56,13 @@ class Store:
         self.cas = itertools.count(max((version for _, version in cells.values()), default=0) + 1)
 
 
-class Hand(Register):
+class DirectRegister(Register):
     """A register with direct access to the store, without latency or faults. It models an operator."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
 
-    def shard(self, name: str) -> "Hand":
+    def shard(self, name: str) -> "DirectRegister":
         return self
 
     def read(self, name: str) -> Cell | None:
@@ -100,19 +100,19 @@ class Link(Register):
         return "simulated"
 
     def read(self, name: str) -> Cell | None:
-        found = self._ask(lambda store: store.cells.get(name))
+        found = self._request(lambda store: store.cells.get(name))
         return Cell(found[0], (self.tag, found[1])) if found else None
 
     def swap(self, name: str, data: bytes, expected: tuple[Tag, int] | None) -> tuple[Tag, int] | None:
         self._connect()
         if expected and not self.world.comparable(expected[0], self.tag):
             return None
-        got = self._ask(lambda store: store.swap(name, data, expected[1] if expected else None))
+        got = self._request(lambda store: store.swap(name, data, expected[1] if expected else None))
         return (self.tag, got) if got else None
 
     def version(self, name: str) -> tuple[Tag, int] | None:
-        self.world.looks += 1
-        found = self._ask(lambda store: store.cells.get(name))
+        self.world.version_polls += 1
+        found = self._request(lambda store: store.cells.get(name))
         return (self.tag, found[1]) if found else None
 
     def generation(self, version: tuple[Tag, int]) -> str:
@@ -127,28 +127,30 @@ class Link(Register):
         cut = len(sent) if self.world.rng.random() < 0.8 else self.world.rng.randrange(len(sent) + 1)
 
         def work(store: Store) -> list[int | None]:
-            lands = len(sent) if cut % 2 else cut  # either the rest is never received, or it is never answered
+            lands = len(sent) if cut % 2 else cut  # the remaining swaps are lost, or only their responses
             return [store.swap(s.name, s.data, s.expected and s.expected[1]) for s in sent[:lands]][:cut]
 
         try:
-            answers = list(self._ask(work)) if sent else []
+            responses = list(self._request(work)) if sent else []
         except StoreUnavailable as exc:
-            answers, error = [], exc
+            responses, error = [], exc
         else:
-            error = StoreUnavailable("simulated: cut in the middle")
-        if len(answers) < len(sent):
+            error = StoreUnavailable("simulated: connection lost during the batch")
+        if len(responses) < len(sent):
             self.incarnation = -1
-        answered = iter(answers)
+        remaining = iter(responses)
         outcomes: list[Any] = []
         for comparable in known:
-            got = next(answered, error) if comparable else None
+            got = next(remaining, error) if comparable else None
             outcomes.append((self.tag, got) if isinstance(got, int) else got)
         first = next((n for n, got in enumerate(outcomes) if got is error), len(outcomes))
         return outcomes[:first] + [error] * (len(outcomes) - first)
 
     def remembers(self, seconds: float) -> bool:
         return bool(
-            self._ask(lambda store: not store.lossy and self.world.now - store.started > seconds * (1 + DRIFT) + 0.1)
+            self._request(
+                lambda store: not store.lossy and self.world.now - store.started > seconds * (1 + DRIFT) + 0.1
+            )
         )
 
     def _connect(self) -> None:
@@ -163,10 +165,10 @@ class Link(Register):
         """Return the one server that stores the lease (rule 9)."""
         return self.world.stores[0]
 
-    def _ask(self, work: Callable[[Store], Any]) -> Any:
+    def _request(self, work: Callable[[Store], Any]) -> Any:
         """Send a request and wait for the response. A request that times out may still be applied later."""
         self._connect()
-        world, thread, incarnation = self.world, self.world.here(), self.incarnation
+        world, thread, incarnation = self.world, self.world.current_thread(), self.incarnation
         store = self.store
         ticket = thread.waiting
 
@@ -182,18 +184,18 @@ class Link(Register):
                 if world.now < world.twice_until:
                     again = world.rng.choice([0.01, 0.5, 2.0]) * world.rng.random() * TTL
                     world.after(again, lambda: work(store) if incarnation == store.incarnation else None)
-                if self.process.late:
-                    world.after(world.rng.uniform(0.2, 0.45), answer_late, value, self.process.late)
-                    self.process.late = 0.0
+                if self.process.cut_after_response:
+                    world.after(world.rng.uniform(0.2, 0.45), respond_late, value, self.process.cut_after_response)
+                    self.process.cut_after_response = 0.0
                 elif not world.lost():
-                    world.after(world.latency(), answer, value)
+                    world.after(world.latency(), respond, value)
 
-        def answer(value: Any) -> None:
+        def respond(value: Any) -> None:
             if world.now >= self.process.cut_until:
                 thread.resume(ticket, (value,))
 
-        def answer_late(value: Any, cut: float) -> None:
-            answer(value)
+        def respond_late(value: Any, cut: float) -> None:
+            respond(value)
             self.process.cut_until = max(self.process.cut_until, world.now + cut)
 
         if not world.lost():

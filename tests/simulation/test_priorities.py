@@ -1,12 +1,14 @@
 """`leader_priority` in the simulation. `test_simulation.py` checks that its broken rules are caught."""
 
-from tests.simulation.attack import worlds
-from tests.simulation.priorities import DEPLOYS, PreferredWorld, RankedWorld
+from tests.simulation.priorities import DEPLOY_FAULTS, PreferredWorld, PriorityWorld
+from tests.simulation.runner import worlds
 
 
 def test_priorities_affect_neither_safety_nor_failover():
-    assert sum(world.terms for world in worlds(10_000, make=RankedWorld, seconds=30.0)) > 15
+    assert sum(world.terms for world in worlds(10_000, make=PriorityWorld, seconds=30.0)) > 15
 
 
 def test_preferred_worker_runs_every_slot_once_the_faults_stop():
-    assert sum(world.checked_slots for world in worlds(10_000, kinds=DEPLOYS, make=PreferredWorld, seconds=30.0)) > 1
+    assert (
+        sum(world.checked_slots for world in worlds(10_000, kinds=DEPLOY_FAULTS, make=PreferredWorld, seconds=30.0)) > 1
+    )

@@ -26,7 +26,7 @@ class Process:
         self.world, self.pid, self.offset, self.rate = world, pid, offset, rate
         self.alive, self.died_at = True, 0.0
         self.cut_until = 0.0
-        self.late = 0.0
+        self.cut_after_response = 0.0
         self.paused_until = 0.0
         self.pauses: list[tuple[float, float]] = []
         self.pause_in: tuple[int, float] | None = None
@@ -38,10 +38,10 @@ class Process:
 
     def die(self) -> None:
         """Simulate SIGKILL."""
-        self.alive, self.died_at, self.world.acted = False, self.world.now, True
+        self.alive, self.died_at, self.world.needs_check = False, self.world.now, True
         for thread in list(self.threads):
             if thread.green:
-                with self.world.acting_for(self):
+                with self.world.as_process(self):
                     thread.green.throw()
 
 
@@ -85,7 +85,7 @@ class Thread:
             w.after(self.process.paused_until - w.now, self.resume, ticket, value)
             return
         self.waiting += 1
-        w.thread, w.acted = self, True
+        w.thread, w.needs_check = self, True
         try:
             self.green.switch(value)
         finally:
@@ -101,7 +101,7 @@ class Thread:
         return value
 
 
-def _here() -> Thread:
+def _current_thread() -> Thread:
     """Return the current thread, or exit it if it is only unwinding after its process was killed."""
     thread = world().thread
     if thread is None:
@@ -129,7 +129,7 @@ class Event:
         self._set = False
 
     def wait_until(self, seconds: float) -> bool:
-        thread = _here()
+        thread = _current_thread()
         if not self._set:
             self._waiters.append((thread, thread.waiting))
             if seconds < math.inf:
@@ -149,7 +149,7 @@ class Lock:
         while self._held:
             if not blocking:
                 return False
-            thread = _here()
+            thread = _current_thread()
             self._queue.append((thread, thread.waiting))
             thread.suspend()
         self._held = True

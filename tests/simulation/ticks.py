@@ -37,30 +37,32 @@ from politics.worker.agenda import PAUSED, TRIGGER
 from politics.worker.cron.schedule import Every
 from politics.worker.cron.ticks import FAILED, NONE, RAN, RUNNING, SKIP_REASONS, Tick, TickPolicy, read_note
 from tests.simulation import threads
-from tests.simulation.store import TTL, Hand
+from tests.simulation.store import TTL, DirectRegister
 from tests.simulation.threads import Process, simulate
-from tests.simulation.world import ITERATION, KINDS, Broken, Fault, Worker, World, readable
+from tests.simulation.world import ITERATION, STANDARD_FAULTS, Fault, InvariantViolation, Worker, World, decode_or_none
 
-EPOCH = 10**12
-STEP = round(ITERATION * 1000)
-SKEW = 2000
+EPOCH_MS = 10**12
+STEP_MS = round(ITERATION * 1000)
+SKEW_MS = 2000
 """The maximum error of one wall clock in milliseconds. Two clocks differ by up to twice this."""
 HANDLED_WITHIN_SECONDS = 14.0
-"""Seconds within which a due tick or a trigger must be handled without faults: the longest job plus a lease."""
-TICKS = (*KINDS, "clock", "clock", "clock", "trigger", "trigger", "halt", "resume", "resume")
+"""The time limit for handling a due tick or trigger once faults stop: the longest job plus a lease."""
+TICK_FAULTS = (
+    *STANDARD_FAULTS, "clock", "clock", "clock", "trigger", "trigger", "pause group", "resume group", "resume group",
+)  # fmt: skip
 """The standard faults, plus clock changes and operator commands."""
-LEAPS = tuple(kind for kind in TICKS if kind not in ("restart", "flush", "evict"))
+LOSSLESS_TICK_FAULTS = tuple(kind for kind in TICK_FAULTS if kind not in ("restart", "flush", "evict"))
 """The subset that never loses a record."""
-ENDS = (EventKind.SLOT_DONE, EventKind.SLOT_FAILED, EventKind.SLOT_INTERRUPTED)
+FINAL_EVENTS = (EventKind.SLOT_DONE, EventKind.SLOT_FAILED, EventKind.SLOT_INTERRUPTED)
 
 
-class Scheduled(Worker):
+class ScheduledWorker(Worker):
     """The worker under test, with a schedule."""
 
     iteration_length = ITERATION
 
     def perform(self, term: politics.Term) -> None:
-        world = here()
+        world = current_world()
         world.slot_started(term)
         if world.must_fail(term, again=self.on_error == "retry"):
             raise ValueError("the work failed")
@@ -72,17 +74,17 @@ class Scheduled(Worker):
                 term.check()
 
     def on_event(self, event: Event) -> None:
-        here().happened(event)
+        current_world().record_event(event)
 
 
-def here() -> "TickWorld":
+def current_world() -> "TickWorld":
     world = threads.world()
     assert isinstance(world, TickWorld)
     return world
 
 
 @dataclass
-class Account:
+class RunHistory:
     """The history of one tick: its runs, its events, and when and by which process it was recorded as handled."""
 
     started: int = 0
@@ -98,35 +100,35 @@ class Account:
 class TickWorld(World):
     """A world whose workers have a schedule. The seed selects their tick policy."""
 
-    worker = Scheduled
-    wrong_by = SKEW
-    step = STEP
+    worker = ScheduledWorker
+    max_clock_error = SKEW_MS
+    step = STEP_MS
     """Milliseconds between the ticks that all schedules have in common."""
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, **more: Any) -> None:
-        self.dice = random.Random(f"ticks {seed}")
+        self.tick_rng = random.Random(f"ticks {seed}")
         self.rules = TickPolicy(
             "job",
             Every(ITERATION),
-            catch_up=self.dice.choice(["latest", "latest", "all", "skip"]),
-            deadline=self.dice.choice([None, None, 4000]),
-            jitter=self.dice.choice([0, 0, 900]),
+            catch_up=self.tick_rng.choice(["latest", "latest", "all", "skip"]),
+            deadline=self.tick_rng.choice([None, None, 4000]),
+            jitter=self.tick_rng.choice([0, 0, 900]),
             lateness=round(TTL * 1000) + 1000,
-            rerun=self.dice.random() < 0.8,
+            rerun=self.tick_rng.random() < 0.8,
         )
-        self.accounts: dict[int, Account] = {}
-        self.wrong: dict[Process, int] = {}
+        self.histories: dict[int, RunHistory] = {}
+        self.clock_errors: dict[Process, int] = {}
         self.holders: dict[str, Process] = {}
-        self.begun: dict[Process, tuple[int, int]] = {}
-        self.outrun: dict[Process, tuple[int, int | None, range]] = {}
+        self.run_starts: dict[Process, tuple[int, int]] = {}
+        self.overrun_ticks: dict[Process, tuple[int, int | None, range]] = {}
         self.last: Tick | None = None
         """The tick in the last record that had one."""
-        self.base = self.highest = self.held = 0
+        self.first_tick = self.highest = self.held_fence = 0
         self.lost_at = self.paused_at = -1.0
-        self.ordered: tuple[str, float] = ("", 0.0)
+        self.pending_trigger: tuple[str, float] = ("", 0.0)
         self.executed_triggers: dict[str, int] = {}
         self.operating = False
-        self.orders = itertools.count(1)
+        self.order_ids = itertools.count(1)
         self.skips = self.overruns = self.pauses = self.triggers = 0
         super().__init__(seed, faults, seconds, **more)
         for store in self.stores:
@@ -136,59 +138,61 @@ class TickWorld(World):
 
     def wall_ms(self) -> int:
         """Read the current process's wall clock."""
-        return self.true_ms + self.wrong[self.current_process()]
+        return self.true_ms + self.clock_errors[self.current_process()]
 
     @property
     def true_ms(self) -> int:
-        return round(self.now * 1000) + EPOCH
+        return round(self.now * 1000) + EPOCH_MS
 
     @contextlib.contextmanager
-    def _reigning(self) -> Iterator[None]:
-        with super()._reigning(), simulate(politics.worker.agenda, "wall_ms", self.wall_ms):
+    def _patched(self) -> Iterator[None]:
+        with super()._patched(), simulate(politics.worker.agenda, "wall_ms", self.wall_ms):
             if not politics.worker.cron.ticks.DOUBT_MS:
                 yield
                 return
-            with patch.object(politics.worker.cron.ticks, "DOUBT_MS", 2 * SKEW):
+            with patch.object(politics.worker.cron.ticks, "DOUBT_MS", 2 * SKEW_MS):
                 yield
 
     def prepare(self, process: Process, worker: Worker) -> None:
-        self.wrong[process] = self.dice.randrange(-self.wrong_by, self.wrong_by)
+        self.clock_errors[process] = self.tick_rng.randrange(-self.max_clock_error, self.max_clock_error)
         self.holders[worker._candidate.id] = process
         worker._tick_rules = self.rules
         if not self.rules.rerun:
             worker.on_failover, worker.on_error = "skip", "done"
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         match fault.kind:
             case "clock" if self.workers:
-                self.wrong[self.victim(fault)[0]] = self.dice.randrange(-self.wrong_by, self.wrong_by)
+                self.clock_errors[self.fault_target(fault)[0]] = self.tick_rng.randrange(
+                    -self.max_clock_error, self.max_clock_error
+                )
             case "trigger":
-                self.operate({TRIGGER: f"order {next(self.orders)}"})
-            case "halt":
-                self.operate({PAUSED: True})
-            case "resume":
-                self.operate({PAUSED: False})
-        super().strike(fault)
+                self.send_commands({TRIGGER: f"order {next(self.order_ids)}"})
+            case "pause group":
+                self.send_commands({PAUSED: True})
+            case "resume group":
+                self.send_commands({PAUSED: False})
+        super().inject(fault)
 
-    def operate(self, orders: dict[str, Any]) -> None:
+    def send_commands(self, orders: dict[str, Any]) -> None:
         """Write operator commands into the record atomically."""
         found = self.store.cells.get("job")
-        if found and readable(found[0]):
+        if found and decode_or_none(found[0]):
             self.operating = True
-            with self.acting_for(self.processes[0]):
-                write_orders(Hand(self.store), "job", lambda record: {**record.orders, **orders})
+            with self.as_process(self.processes[0]):
+                write_orders(DirectRegister(self.store), "job", lambda record: {**record.orders, **orders})
             self.operating = False
 
     # Checks on the record.
 
     def landed(self, name: str, before: bytes | None, data: bytes) -> None:
         """Check a write to the store."""
-        old, new = readable(before) if before else None, readable(data)
+        old, new = decode_or_none(before) if before else None, decode_or_none(data)
         if name == "job" and new:
             if new.state is State.HELD:
-                if old and old.state is State.VACANT and new.fence != self.held:
+                if old and old.state is State.VACANT and new.fence != self.held_fence:
                     self.lost_at = self.now
-                self.held = new.fence
+                self.held_fence = new.fence
             self._check_orders(old, new)
             if tick := read_note(new.note):
                 self._note_recorded_tick(old, tick, new.fence, self.holders[new.holder])
@@ -198,36 +202,34 @@ class TickWorld(World):
         orders = dict(new.orders)
         kept = old is None or old.orders == orders or (old.state is State.VACANT and orders == {**orders, **old.orders})
         if not kept and not self.operating:
-            self.broken = Broken(f"orders {old and dict(old.orders)} became {orders} at {self.now:.3f}")
+            self.violation = InvariantViolation(f"orders {old and dict(old.orders)} became {orders} at {self.now:.3f}")
         if not orders.get(PAUSED):
             self.paused_at = -1.0
         elif self.paused_at < 0:
             self.paused_at, self.pauses = self.now, self.pauses + 1
-        if (name := str(orders.get(TRIGGER, ""))) != self.ordered[0]:
-            self.ordered = name, self.now
+        if (name := str(orders.get(TRIGGER, ""))) != self.pending_trigger[0]:
+            self.pending_trigger = name, self.now
 
     def _note_recorded_tick(self, old: Record | None, tick: Tick, fence: int, process: Process) -> None:
         """Note which ticks this record marks as handled, and which process wrote it."""
         last, self.last = self.last, tick
         unknown = old is None or (old.state is State.VACANT and read_note(old.note) is None)
-        if last is None or tick.work == NONE or (unknown and tick.at % STEP):
-            self.base = max(self.base, tick.at)  # a leader with no history starts at the next tick
-        ended, led, outrun = self.outrun.pop(process, (0, 0, range(0)))
-        if (ended, led) == (tick.at, fence) and tick.work in (
-            RAN,
-            FAILED,
-        ):  # otherwise the leader was lost before it wrote this
-            self.overruns += len(outrun)
-            for at in outrun:
-                self.account(at).overrun = True
+        if last is None or tick.work == NONE or (unknown and tick.at % STEP_MS):
+            self.first_tick = max(self.first_tick, tick.at)  # a leader with no history starts at the next tick
+        ended, term_fence, overrun_ticks = self.overrun_ticks.pop(process, (0, 0, range(0)))
+        # If these differ, the leader was lost before it could record the end of that run.
+        if (ended, term_fence) == (tick.at, fence) and tick.work in (RAN, FAILED):
+            self.overruns += len(overrun_ticks)
+            for at in overrun_ticks:
+                self.history(at).overrun = True
         if last and (tick.passed, tick.at) > (last.passed, last.at):
-            for at in {*self.grid(last.passed, tick.passed), tick.at}:
-                self.account(at).recorded = self.now, process
+            for at in {*self.common_ticks(last.passed, tick.passed), tick.at}:
+                self.history(at).recorded = self.now, process
 
-    def account(self, tick: int) -> Account:
-        return self.accounts.setdefault(tick, Account())
+    def history(self, tick: int) -> RunHistory:
+        return self.histories.setdefault(tick, RunHistory())
 
-    def grid(self, after: int, last: int) -> range:
+    def common_ticks(self, after: int, last: int) -> range:
         """Return the common ticks in the range (`after`, `last`]."""
         return range((after // self.step + 1) * self.step, last + 1, self.step)
 
@@ -238,37 +240,37 @@ class TickWorld(World):
         tick, process = term.iteration, self.current_process()
         if not self.valid(process, term._lease):
             return  # paused after its last check, so only the fencing token can stop it
-        account = self.account(tick)
+        history = self.history(tick)
         self.takeovers += term.takeover
-        wrong = ""
-        if account.started and not self.rules.rerun:
-            wrong = "was run again, which is forbidden"
+        problem = ""
+        if history.started and not self.rules.rerun:
+            problem = "was run again, which is forbidden"
         elif term.takeover:
             pass
-        elif account.started:
-            wrong = "was started twice without takeover"
+        elif history.started:
+            problem = "was started twice without takeover"
         elif tick <= self.highest:
-            wrong = f"was started after {self.highest}, without takeover"
-        elif account.skipped:
-            wrong = "was started although it was skipped"
-        elif account.overrun:
-            wrong = "was started although it fired during the previous run"
-        elif 0 <= self.paused_at < (account.recorded or (0.0,))[0] and not tick % STEP:
-            wrong = f"was started after a pause at {self.paused_at:.3f}"
+            problem = f"was started after {self.highest}, without takeover"
+        elif history.skipped:
+            problem = "was started although it was skipped"
+        elif history.overrun:
+            problem = "was started although it fired during the previous run"
+        elif 0 <= self.paused_at < (history.recorded or (0.0,))[0] and not tick % STEP_MS:
+            problem = f"was started after a pause at {self.paused_at:.3f}"
         elif any(losses == self.store.losses for losses in self.failed.values()):
-            wrong = "was started before an earlier one that failed"
-        if tick % STEP:
-            wrong = wrong or self._check_trigger(term)
-        if wrong:
-            self.broken = Broken(f"tick {tick} {wrong}, at {self.now:.3f}")
-        account.started += 1
+            problem = "was started before an earlier one that failed"
+        if tick % STEP_MS:
+            problem = problem or self._check_trigger(term)
+        if problem:
+            self.violation = InvariantViolation(f"tick {tick} {problem}, at {self.now:.3f}")
+        history.started += 1
         self.failed.pop(tick, None)
         self.highest = max(self.highest, tick)
 
     def _check_trigger(self, term: politics.Term) -> str:
         """Return what is wrong with a triggered run, or an empty string."""
         cell = self.store.cells.get("job")
-        record = readable(cell[0]) if cell else None
+        record = decode_or_none(cell[0]) if cell else None
         tick = read_note(record.note) if record and record.fence == term.fence else None
         if not tick or tick.at != term.iteration:
             return ""
@@ -285,21 +287,21 @@ class TickWorld(World):
             self.failed[term.iteration] = self.store.losses
         return True
 
-    def happened(self, event: Event) -> None:
+    def record_event(self, event: Event) -> None:
         """Record and check a worker's event."""
         process = self.current_process()
         if not event.tick or not process.alive:
             return
         tick, kind = round(datetime.fromisoformat(event.tick).timestamp() * 1000), event.kind
         if kind is EventKind.SLOT_STARTED:
-            self.begun[process] = self.wall_ms(), self.wrong[process]
+            self.run_starts[process] = self.wall_ms(), self.clock_errors[process]
         elif event.reason == SKIP_REASONS["crashed"]:  # reported by a successor that did not run it
             self.failed.pop(tick, None)
             self._end(tick, event)
-        elif kind in ENDS:
+        elif kind in FINAL_EVENTS:
             self._end(tick, event)
-            if kind is not EventKind.SLOT_INTERRUPTED and tick not in self.failed and process in self.begun:
-                self.outrun[process] = tick, event.fence, self._find_overruns(tick, *self.begun[process])
+            if kind is not EventKind.SLOT_INTERRUPTED and tick not in self.failed and process in self.run_starts:
+                self.overrun_ticks[process] = tick, event.fence, self._find_overruns(tick, *self.run_starts[process])
         elif kind is EventKind.SLOTS_SKIPPED:
             self.skips += 1
             assert event.count
@@ -308,109 +310,115 @@ class TickWorld(World):
 
     def skipped_until(self, last: int, count: int) -> range:
         """Return the common ticks among `count` skipped ticks that end at `last`."""
-        return self.grid(last - (count - 1) * STEP - 1, last)
+        return self.common_ticks(last - (count - 1) * STEP_MS - 1, last)
 
-    def _find_overruns(self, tick: int, begun: int, wrong: int) -> range:
+    def _find_overruns(self, tick: int, started_ms: int, clock_error: int) -> range:
         """Return the ticks that fired while `tick` ran, unless the clock changed during the run."""
         following = self.rules.following(tick)
         assert following
-        if self.wrong[self.current_process()] == wrong and self.rules.due(following) > begun:
-            return self.grid(tick, self.wall_ms() - self.rules.jitter)
+        if self.clock_errors[self.current_process()] == clock_error and self.rules.due(following) > started_ms:
+            return self.common_ticks(tick, self.wall_ms() - self.rules.jitter)
         return range(0)
 
     def _skipped(self, tick: int, event: Event) -> None:
         """Check that a tick is reported as skipped only once, except in a takeover."""
-        account = self.account(tick)
-        done = [kind for at, kind in account.endings if at > self.lost_at and kind is not EventKind.SLOT_INTERRUPTED]
+        history = self.history(tick)
+        done = [kind for at, kind in history.endings if at > self.lost_at and kind is not EventKind.SLOT_INTERRUPTED]
         interrupted = event.reason == SKIP_REASONS["interrupted"]
         if done and not event.takeover and not interrupted:
-            self.broken = Broken(f"tick {tick} was skipped ({event.reason}) after {done}, at {self.now:.3f}")
-        account.skipped = True
+            self.violation = InvariantViolation(
+                f"tick {tick} was skipped ({event.reason}) after {done}, at {self.now:.3f}"
+            )
+        history.skipped = True
         self.failed.pop(tick, None)  # a pause cancels its retry
         self._end(tick, event)
 
     def _end(self, tick: int, event: Event) -> None:
-        account = self.account(tick)
-        account.reported = True
+        history = self.history(tick)
+        history.reported = True
         if not event.takeover:
-            account.endings.append((self.now, event.kind))
+            history.endings.append((self.now, event.kind))
 
     def finish(self) -> None:
         """Check that every handled tick has an event, and that every due tick and trigger was handled."""
         if not (last := self.last):
             return
-        for tick in self.grid(self.base, last.passed):
-            account = self.account(tick)
-            if account.reported or (tick == last.at and last.work == RUNNING):
+        for tick in self.common_ticks(self.first_tick, last.passed):
+            history = self.history(tick)
+            if history.reported or (tick == last.at and last.work == RUNNING):
                 continue
-            raise Broken(f"no event for tick {tick}: {account}")
+            raise InvariantViolation(f"no event for tick {tick}: {history}")
         late = (
             self.true_ms
-            - self.wrong_by
+            - self.max_clock_error
             - self.rules.jitter
             - self.step
             - round(HANDLED_WITHIN_SECONDS * 1000)
             - last.passed
         )
         if late > 0 and self.workers:
-            raise Broken(f"the last handled tick is {last.passed}, which is {late} ms late")
+            raise InvariantViolation(f"the last handled tick is {last.passed}, which is {late} ms late")
         if (
-            self.ordered[0] not in ("", last.trigger)
-            and max(self.ordered[1], self.quiet_since) < self.now - HANDLED_WITHIN_SECONDS
+            self.pending_trigger[0] not in ("", last.trigger)
+            and max(self.pending_trigger[1], self.quiet_since) < self.now - HANDLED_WITHIN_SECONDS
         ):
-            raise Broken(f"{self.ordered[0]!r} was not executed")
+            raise InvariantViolation(f"{self.pending_trigger[0]!r} was not executed")
 
 
-class LeapWorld(TickWorld):
+class ClockJumpWorld(TickWorld):
     """Clock skew beyond the assumed bound. The faults must not lose a record together with its leader."""
 
-    wrong_by = 10 * SKEW
+    max_clock_error = 10 * SKEW_MS
 
 
-class ChangeWorld(TickWorld):
+class ScheduleChangeWorld(TickWorld):
     """Half of the processes use a schedule with only every second tick. The faults must not lose a record.
 
     A tick may therefore fire under a leader whose schedule lacks it. It does not count as missed, unless the record
     named it as the next tick.
     """
 
-    step = 2 * STEP
+    step = 2 * STEP_MS
 
     def __init__(self, *args: Any, **more: Any) -> None:
-        self.rare: set[Process] = set()
-        self.named: set[int] = set()
+        self.sparse: set[Process] = set()
+        self.recorded_next: set[int] = set()
         """The ticks that a record has named as the next."""
-        self.rare_until = 0
+        self.sparse_until = 0
         """The true time, in milliseconds, of the last write by a process with the sparse schedule."""
         self.changes = 0
         super().__init__(*args, **more)
 
     def prepare(self, process: Process, worker: Worker) -> None:
         super().prepare(process, worker)
-        if self.dice.random() < 0.5:
-            self.rare.add(process)
+        if self.tick_rng.random() < 0.5:
+            self.sparse.add(process)
             worker._tick_rules = replace(self.rules, schedule=Every(2 * ITERATION))
 
     def landed(self, name: str, before: bytes | None, data: bytes) -> None:
         super().landed(name, before, data)
-        if name == "job" and (new := readable(data)) and (tick := read_note(new.note)):
-            if self.holders[new.holder] in self.rare:
-                self.rare_until = self.true_ms
+        if name == "job" and (new := decode_or_none(data)) and (tick := read_note(new.note)):
+            if self.holders[new.holder] in self.sparse:
+                self.sparse_until = self.true_ms
             if tick.following:
-                self.named.add(tick.following)
+                self.recorded_next.add(tick.following)
 
     def slot_started(self, term: politics.Term) -> None:
         tick = term.iteration
-        only_some = not tick % STEP and tick % self.step and tick not in self.named and not term.takeover
-        if only_some and self.valid(self.current_process(), term._lease):
+        in_dense_schedule_only = (
+            not tick % STEP_MS and tick % self.step and tick not in self.recorded_next and not term.takeover
+        )
+        if in_dense_schedule_only and self.valid(self.current_process(), term._lease):
             self.changes += 1
-            if tick < self.rare_until - SKEW:
-                self.broken = Broken(f"tick {tick} was caught up although the leader's schedule lacked it")
+            if tick < self.sparse_until - SKEW_MS:
+                self.violation = InvariantViolation(
+                    f"tick {tick} was caught up although the leader's schedule lacked it"
+                )
         super().slot_started(term)
 
     def skipped_until(self, last: int, count: int) -> range:
-        if self.current_process() not in self.rare:
+        if self.current_process() not in self.sparse:
             return super().skipped_until(last, count)
-        found = self.grid(last - count * self.step, last)
+        found = self.common_ticks(last - count * self.step, last)
         # The first may be a tick of the other schedule that the record named as the next one.
-        return found[1:] if found and self.account(found[0]).reported else found
+        return found[1:] if found and self.history(found[0]).reported else found

@@ -1,4 +1,4 @@
-"""The base world: it runs real workers, injects faults into their store, network, clocks and processes, and verifies.
+"""The base world: real workers, with faults injected into their store, network, clocks and processes.
 
 The world keeps true time, and each process has a clock with its own offset and drift. A run depends only on a seed and
 a list of faults, so it can be repeated, and shrunk by dropping faults. All terms are verified after every step.
@@ -38,39 +38,30 @@ from election.renewer import LeaseRenewer
 from politics import TokenWorker
 from politics.worker.history.writer import HistoryWriter
 from tests.simulation import threads
-from tests.simulation.store import DRIFT, TIMEOUT, TTL, Hand, Link, Store, Tag
+from tests.simulation.store import DRIFT, TIMEOUT, TTL, DirectRegister, Link, Store, Tag
 from tests.simulation.threads import Process, SimClock, Thread, Threading, simulate
 
 ITERATION = 2.5
-KINDS = (
-    "pause",
-    "pause",
-    "cut",
-    "slow",
-    "loss",
-    "restart",
-    "flush",
-    "evict",
-    "kill",
-    "fork",
-    "ask",
-    "stop",
-    "down",
-    "twice",
-)
+STANDARD_FAULTS = (
+    "pause", "pause", "cut", "slow", "loss", "restart", "flush", "evict", "kill", "fork", "resign", "stop", "down",
+    "duplicate",
+)  # fmt: skip
+"""The faults that most worlds inject. A repeated name is drawn more often. `World.inject` defines each one."""
 LEADER = -1
-EDITS = (*KINDS, "spoil", "spoil", "spoil", "spoil")
+CORRUPTION_FAULTS = (*STANDARD_FAULTS, "corrupt", "corrupt", "corrupt", "corrupt")
 """The standard faults, plus corruption of the record followed by `politics forget`."""
-REMOVALS = ("pause", "cut", "slow", "loss", "kill", "kill", "ask", "stop", "stop", "down", "twice", *["remove"] * 9)
+REMOVAL_FAULTS = (
+    "pause", "cut", "slow", "loss", "kill", "kill", "resign", "stop", "stop", "down", "duplicate", *["remove"] * 9,
+)  # fmt: skip
 """Faults that lose no data, plus an operator who removes the record as soon as its lease is free."""
 
 
-# Corrupt records for `spoil`: a fencing token that cannot grow, and a field that fills the record's size limit.
+# Records for the `corrupt` fault: a fencing token that cannot grow, and a field that fills the record's size limit.
 CORRUPT_RECORD = b'{"v":1,"fence":9223372036854775807,"holder":"x","seq":1,"ttl_ms":1000,"state":"%b"}'
 OVERSIZED_FIELD = b',"new":"' + b"x" * 840 + b'"'
 
 
-def readable(data: bytes) -> election.record.Record | None:
+def decode_or_none(data: bytes) -> election.record.Record | None:
     """Decode a record, or return None if it is corrupt."""
     try:
         return election.record.decode("job", data)
@@ -78,7 +69,7 @@ def readable(data: bytes) -> election.record.Record | None:
         return None
 
 
-class Broken(AssertionError):
+class InvariantViolation(AssertionError):
     """Raised when an invariant is violated."""
 
 
@@ -95,7 +86,7 @@ class Fault:
         return f"{self.at:8.3f} s  {self.kind} {self.who} for {self.seconds:.3f} s"
 
 
-def random_faults(seed: int, seconds: float, kinds: Sequence[str] = KINDS) -> list[Fault]:
+def random_faults(seed: int, seconds: float, kinds: Sequence[str] = STANDARD_FAULTS) -> list[Fault]:
     """Return random faults that cover `seconds`."""
     rng, faults, at = random.Random(seed), [], 2 * TTL
     while at < seconds:
@@ -131,7 +122,7 @@ class World:
     worker = Worker
     link: type[Any] = Link
     poll = TTL / 5
-    lost_hint = 0.0
+    lost_hint_delay = 0.0
     """The failover delay, in seconds, that a lost change notification may add."""
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float, *, workers: int = 4, clock_skew: float = DRIFT):
@@ -142,50 +133,50 @@ class World:
         self.stores = [Store(), Store()]
         self.store: Any = self.stores[0]
         self.slow_until = self.loss_until = self.twice_until = 0.0
-        self.agenda: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
-        self.order = itertools.count()
+        self.queue: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
+        self.sequence = itertools.count()
         self.pids = itertools.count(100)
         self.claims: list[tuple[Process, LeaseTerm]] = []
-        self.acted = False
+        self.needs_check = False
         """Whether any process has run or died since all claims were last verified."""
-        self.led, self.next_end = False, 0.0
-        """The result of that check: whether there is a leader, and when the first valid term expires."""
+        self.has_leader, self.next_expiry = False, 0.0
+        """As of the last check: whether there is a leader, and when the first valid term expires."""
         self.highest_fence: dict[str, int] = {}
         self.started: dict[int, int] = {}
         self.failing: set[Process] = set()
         self.failed: dict[int, int] = {}
-        self.terms = self.takeovers = self.refused = self.forgotten = self.removed = 0
+        self.terms = self.takeovers = self.fenced_off = self.forgotten = self.removed = 0
         self.longest_gap = 0.0
-        self.strikes = self.looks = self.batches = 0
-        self.broken: Broken | None = None
-        self.sink = 0
-        self.led_at = 0.0
+        self.fault_count = self.version_polls = self.batches = 0
+        self.violation: InvariantViolation | None = None
+        self.accepted_fence = 0
+        self.last_leader_at = 0.0
         self.quiet_since = 0.0
         self.workers: list[tuple[Process, Worker]] = []
         self.processes: list[Process] = []
         self._process: Process | None = None
-        self._wanted = workers
+        self._worker_count = workers
         for fault in faults:
-            self.after(fault.at, self.strike, fault)
+            self.after(fault.at, self.inject, fault)
 
     # Time.
 
     def after(self, seconds: float, call: Callable[..., None], *args: Any) -> None:
-        heapq.heappush(self.agenda, (self.now + seconds, next(self.order), call, args))
+        heapq.heappush(self.queue, (self.now + seconds, next(self.sequence), call, args))
 
     def run(self) -> "World":
-        """Run to the end. Raises `Broken` if an invariant is violated."""
-        with self._reigning():
+        """Run to the end. Raises `InvariantViolation` if an invariant is violated."""
+        with self._patched():
             try:
-                for _ in range(self._wanted):
-                    self.bear()
-                while self.agenda and self.agenda[0][0] <= self.seconds:
-                    self.now, _, call, args = heapq.heappop(self.agenda)
+                for _ in range(self._worker_count):
+                    self.start_worker()
+                while self.queue and self.queue[0][0] <= self.seconds:
+                    self.now, _, call, args = heapq.heappop(self.queue)
                     call(*args)
                     self.steps += 1
                     self.verify()
-                    if self.broken:
-                        raise self.broken
+                    if self.violation:
+                        raise self.violation
                 self.finish()
             finally:
                 # Otherwise the garbage collector could unwind their greenlets during another world.
@@ -194,7 +185,7 @@ class World:
         return self
 
     @contextlib.contextmanager
-    def _reigning(self) -> Iterator[None]:
+    def _patched(self) -> Iterator[None]:
         """Patch the library to use this world's threads, clocks and process IDs."""
         wall_ms = lambda: int(self.now * 1e3) + 10**12  # noqa: E731
         threads._world.append(self)
@@ -218,11 +209,11 @@ class World:
                 logging.disable(logging.NOTSET)
                 threads._world.pop()
 
-    def forget(self) -> None:
-        """Release everything except the counters, to save memory."""
-        self.agenda, self.claims, self.workers, self.processes = [], [], [], []
+    def free_memory(self) -> None:
+        """Drop everything except the counters."""
+        self.queue, self.claims, self.workers, self.processes = [], [], [], []
 
-    def here(self) -> Thread:
+    def current_thread(self) -> Thread:
         """Return the running thread."""
         assert self.thread
         return self.thread
@@ -233,13 +224,13 @@ class World:
         return lambda: self.current_process().pid != pid
 
     def current_process(self) -> Process:
-        """Return the running process, or the one selected by `acting_for`."""
+        """Return the running process, or the one selected by `as_process`."""
         process = self.thread.process if self.thread else self._process
         assert process
         return process
 
     @contextlib.contextmanager
-    def acting_for(self, process: Process) -> Iterator[None]:
+    def as_process(self, process: Process) -> Iterator[None]:
         before, self._process = self._process, process
         try:
             yield
@@ -257,17 +248,17 @@ class World:
         return self.now < self.loss_until and self.rng.random() < 0.3
 
     def comparable(self, then: Tag, now: Tag) -> bool:
-        """Return whether a version from connection or generation `then` is valid in `now` (rules 8, 12)."""
+        """Return whether a version tagged `then` is still valid under the tag `now` (rules 8, 12)."""
         return then == now
 
     # Processes.
 
-    def bear(self) -> None:
+    def start_worker(self) -> None:
         """Start one more worker."""
         process = Process(self, next(self.pids), self.rng.uniform(0, 1e6), 1 + self.rng.uniform(-1, 1) * self.skew)
         self.processes.append(process)
         clock, link = SimClock(process), self.link(process)
-        with self.acting_for(process):
+        with self.as_process(process):
             worker = self.worker(store=link, sticky=self.rng.random() < 0.3)
             worker.on_error = "retry" if process.pid % 2 else "done"
             worker.policy = election.LeasePolicy(ttl=TTL, drift=DRIFT, poll_every=self.poll)
@@ -286,7 +277,7 @@ class World:
             side = Candidate(link, "side", worker.policy, clock=clock, renew_with=renew_with, rng=chance)
             Thread(self.hold, (side,)).start()
             # Another thread shares the connection, and may be the one that reconnects.
-            Thread(self.watch, (Candidate(link, "other", worker.policy, clock=clock, rng=chance),)).start()
+            Thread(self.observe, (Candidate(link, "other", worker.policy, clock=clock, rng=chance),)).start()
         self.workers.append((process, worker))
 
     def prepare(self, process: Process, worker: Worker) -> None:
@@ -295,7 +286,7 @@ class World:
     def finish(self) -> None:
         """Hook for subclasses: check invariants at the end of the run."""
 
-    def watch(self, candidate: Candidate) -> None:
+    def observe(self, candidate: Candidate) -> None:
         """Observe a lease that is never acquired."""
         for _ in candidate.observe():
             pass
@@ -311,32 +302,32 @@ class World:
         process.pauses.append((max(self.now, process.paused_until), self.now + seconds))
         process.paused_until = max(process.paused_until, self.now + seconds)
 
-    def victim(self, fault: Fault) -> tuple[Process, Worker]:
+    def fault_target(self, fault: Fault) -> tuple[Process, Worker]:
         """Return the fault's target. If that is `LEADER` and there is none, return the last worker."""
         leaders = [p for p, term in self.claims if p.alive and term.name == "job" and self.valid(p, term)]
         by_index = self.workers[fault.who % len(self.workers)]
         return next((w for w in self.workers if w[0] in leaders), by_index) if fault.who == LEADER else by_index
 
-    def strike(self, fault: Fault) -> None:
+    def inject(self, fault: Fault) -> None:
         """Inject one fault."""
         if not self.workers:
             return
-        process, worker = self.victim(fault)
+        process, worker = self.fault_target(fault)
         end = self.now + fault.seconds
-        self.strikes += 1
-        self.acted = True
+        self.fault_count += 1
+        self.needs_check = True
         match fault.kind:
             case "pause":
                 process.pause_in = (self.rng.randrange(12), fault.seconds)
             case "cut":
                 process.cut_until = end
             case "late":  # delay the next response, then drop the following ones
-                process.late = fault.seconds
+                process.cut_after_response = fault.seconds
             case "slow":
                 self.slow_until = end
             case "loss":
                 self.loss_until = end
-            case "twice":
+            case "duplicate":
                 self.twice_until = end
             case "restart" | "flush" | "evict":
                 self.lose(fault)
@@ -347,23 +338,23 @@ class World:
             case "kill":
                 self.workers.remove((process, worker))
                 process.die()
-                self.after(fault.seconds, self.bear)
+                self.after(fault.seconds, self.start_worker)
             case "fork":
                 self.fork(process)
-            case "ask":
-                self.ask()
-            case "spoil":
-                self.spoil()
+            case "resign":
+                self.request_resignation()
+            case "corrupt":
+                self.corrupt_record()
                 self.after(fault.seconds, self.forget_lease)
             case "remove":
-                self.watch_to_remove(end + TTL)
+                self.poll_for_removal(end + TTL)
             case "stop":
-                with self.acting_for(process):
+                with self.as_process(process):
                     assert worker._run
                     worker._run.ask_to_stop("asked to stop")
                 self.workers.remove((process, worker))
                 self.after(fault.seconds, process.die)
-                self.after(fault.seconds, self.bear)
+                self.after(fault.seconds, self.start_worker)
         self.quiet_since = max(self.quiet_since, end)
 
     def lose(self, fault: Fault) -> None:
@@ -374,19 +365,21 @@ class World:
     def expect_no_loss(self) -> None:
         """Schedule a check that current terms survive, unless another fault is close in time (rules 6, 12)."""
         calm = self.now > self.quiet_since + TTL
-        strikes = self.strikes
+        fault_count = self.fault_count
         for process, term in self.claims:
             if calm and self.valid(process, term):
-                self.after(TTL, self.verify_kept, process, term, strikes)
+                self.after(TTL, self.verify_term_survived, process, term, fault_count)
 
     def lose_cells(self, fault: Fault) -> None:
         self.store.lose(fault.kind, self.now, self.rng)
 
-    def verify_kept(self, process: Process, term: LeaseTerm, strikes: int) -> None:
+    def verify_term_survived(self, process: Process, term: LeaseTerm, fault_count: int) -> None:
         """Check, one lease after a data loss, that the term is still valid or ended voluntarily."""
         kept = self.valid(process, term) or term._end_reason in ("resigned", "asked to hand over") or not process.alive
-        if strikes == self.strikes and not kept:
-            self.broken = Broken(f"a healthy leader (fence {term.fence}) lost its term by {self.now:.3f}")
+        if fault_count == self.fault_count and not kept:
+            self.violation = InvariantViolation(
+                f"a healthy leader (fence {term.fence}) lost its term by {self.now:.3f}"
+            )
 
     def fork(self, process: Process, pid: int = 0) -> None:
         """Create a child process that inherits copies of its parent's terms but does not renew them."""
@@ -397,16 +390,16 @@ class World:
                 inherited._clock = SimClock(child)
                 self.claims.append((child, inherited))
 
-    def ask(self) -> None:
+    def request_resignation(self) -> None:
         """Ask the leader to resign, with an atomic write."""
         found = self.store.cells.get("job")
         if found:
-            record = readable(found[0])
+            record = decode_or_none(found[0])
             if record and record.state is election.record.State.HELD:
                 asked = replace(record, asked=True)
                 self.store.swap("job", asked.encode(), found[1])
 
-    def spoil(self) -> None:
+    def corrupt_record(self) -> None:
         """Corrupt the record."""
         data, version = self.store.cells.get("job", (b"", None))
         corruptions = [
@@ -422,18 +415,18 @@ class World:
 
     def forget_lease(self) -> None:
         """Run `politics forget` atomically."""
-        with self.acting_for(self.processes[0]):
-            election.cell.forget(Hand(self.store), "job")
+        with self.as_process(self.processes[0]):
+            election.cell.forget(DirectRegister(self.store), "job")
         self.forgotten += 1
 
-    def watch_to_remove(self, until: float, known: int | None = None) -> None:
-        """Poll the record, and remove each version at the earliest moment that the fastest clock allows."""
+    def poll_for_removal(self, until: float, known: int | None = None) -> None:
+        """Poll the record, and remove it as soon as an operator with the fastest possible clock may."""
         data, version = self.store.cells.get("job", (b"", None))
-        if version != known and (record := readable(data)) and not record.forgotten:
+        if version != known and (record := decode_or_none(data)) and not record.forgotten:
             free_at = election.removal.free_at(record.found_in(self.store.generation), self.now, LeasePolicy(TTL))
             self.after((free_at - self.now) / (1 + DRIFT), self.remove, version)
         if self.now < until:
-            self.after(0.03, self.watch_to_remove, until, version)
+            self.after(0.03, self.poll_for_removal, until, version)
 
     def remove(self, version: int | None) -> None:
         """Remove the record if its version is unchanged."""
@@ -451,7 +444,7 @@ class World:
             return  # paused since it was elected
         self.terms += 1
         if term.fence <= (highest := self.highest_fence.get(term.name, 0)):
-            self.broken = Broken(f"fence {term.fence} after {highest}")
+            self.violation = InvariantViolation(f"fence {term.fence} after {highest}")
         self.highest_fence[term.name] = term.fence
 
     def valid(self, process: Process, term: LeaseTerm) -> bool:
@@ -466,11 +459,11 @@ class World:
     def verify(self) -> None:
         """Check safety and liveness against true time."""
         # Time alone cannot make a term valid, so claims are rechecked only after a process ran or a term expired.
-        if self.acted or self.now >= self.next_end:
-            self.acted = False
+        if self.needs_check or self.now >= self.next_expiry:
+            self.needs_check = False
             self._verify_claims()
-        if self.led:
-            self.led_at = self.now
+        if self.has_leader:
+            self.last_leader_at = self.now
         else:
             self._verify_liveness()
 
@@ -482,33 +475,35 @@ class World:
                 valid.append(claim)
         self._process = None
         if len(valid) > 1:
-            self.verify_alone(valid)
-        self.led = any(term.name == "job" for _, term in valid)
+            self.verify_exclusive(valid)
+        self.has_leader = any(term.name == "job" for _, term in valid)
         # Slightly early, because each process's clock rounds differently.
-        self.next_end = min([self._true_deadline(*claim) for claim in valid], default=math.inf) - 1e-6
+        self.next_expiry = min([self._true_deadline(*claim) for claim in valid], default=math.inf) - 1e-6
         if len(self.claims) > 30:
             # Drop old terms. A bug that revives a term would do so soon after it ended.
             self.claims = self.claims[-20:] + [c for c in self.claims[:-20] if c in valid]
 
-    def verify_alone(self, valid: list[tuple[Process, LeaseTerm]]) -> None:
+    def verify_exclusive(self, valid: list[tuple[Process, LeaseTerm]]) -> None:
         """Check that no two valid terms belong to the same lease."""
         if len(valid) > len({term.name for _, term in valid}):
             who = ", ".join(
                 f"{p.pid} ({t.name}, fence {t.fence}, until {self._true_deadline(p, t):.3f})" for p, t in valid
             )
-            raise Broken(f"two leaders at {self.now:.3f}: {who}")
+            raise InvariantViolation(f"two leaders at {self.now:.3f}: {who}")
 
     def _true_deadline(self, process: Process, term: LeaseTerm) -> float:
         return (term._lease.deadline - process.offset) / process.rate
 
     def _verify_liveness(self) -> None:
-        gap = self.now - self.led_at
+        gap = self.now - self.last_leader_at
         self.longest_gap = max(self.longest_gap, gap)
         # One lease for a dead leader, one for a lost record, and time for messages still in flight after the faults.
         bound = 2 * TTL * (1 + DRIFT) / (1 - DRIFT) + 4 * self.poll + 2 * TIMEOUT + 3 * TTL
-        bound += self.lost_hint
-        if self.workers and self.now - max(self.led_at, self.quiet_since) > bound:
-            raise Broken(f"no leader from {self.led_at:.3f} to {self.now:.3f}, quiet since {self.quiet_since:.3f}")
+        bound += self.lost_hint_delay
+        if self.workers and self.now - max(self.last_leader_at, self.quiet_since) > bound:
+            raise InvariantViolation(
+                f"no leader from {self.last_leader_at:.3f} to {self.now:.3f}, quiet since {self.quiet_since:.3f}"
+            )
 
     def slot_started(self, term: politics.Term) -> None:
         """Check that a starting slot is new, a takeover, or a rerun after its record was lost."""
@@ -516,15 +511,17 @@ class World:
             return  # paused after its last check, so only the fencing token can stop it
         before = self.started.get(term.iteration)
         if before is not None and not term.takeover and before == self.store.losses:
-            self.broken = Broken(f"slot {term.iteration} was started twice without takeover, at {self.now:.3f}")
+            self.violation = InvariantViolation(
+                f"slot {term.iteration} was started twice without takeover, at {self.now:.3f}"
+            )
         self.takeovers += term.takeover
         self.failed.pop(term.iteration, None)
         if any(slot < term.iteration and losses == self.store.losses for slot, losses in self.failed.items()):
-            self.broken = Broken(
+            self.violation = InvariantViolation(
                 f"slot {term.iteration} was started before an earlier one that failed, at {self.now:.3f}"
             )
         cell = self.store.cells.get("job")
-        record = readable(cell[0]) if cell else None
+        record = decode_or_none(cell[0]) if cell else None
         recorded = record is not None and record.fence == term.fence
         self.started[term.iteration] = self.store.losses if recorded else -1
 
@@ -540,5 +537,5 @@ class World:
 
     def effect(self, term: politics.Term) -> None:
         """Simulate a fenced write, which is rejected if its token is stale."""
-        self.refused += term.fence < self.sink
-        self.sink = max(self.sink, term.fence)
+        self.fenced_off += term.fence < self.accepted_fence
+        self.accepted_fence = max(self.accepted_fence, term.fence)

@@ -1,0 +1,65 @@
+"""All simulations (a world and its faults), and all breakages."""
+
+from collections.abc import Sequence
+
+from tests.simulation import (
+    backups,
+    breakages,
+    broken_sharing,
+    broken_ticks,
+    clean_start,
+    crashes,
+    failing_hosts,
+    priorities,
+    proxy,
+    retries,
+    shared,
+)
+from tests.simulation.backups import RESTORE_FAULTS, BackupWorld
+from tests.simulation.batches import BatchWorld
+from tests.simulation.clean_start import FILE_FAULTS, FileWorld
+from tests.simulation.crashes import HANDOVER_FAULTS, LOST_PAUSE_FAULTS, CrashWorld, PauseWorld
+from tests.simulation.hints import HEALTHY_STORE_FAULTS, HINT_FAULTS, HintWorld
+from tests.simulation.network import NETWORK_FAULTS
+from tests.simulation.priorities import PriorityWorld
+from tests.simulation.proxy import PROXY_FAULTS, ProxyWorld
+from tests.simulation.quorum import QUORUM_FAULTS, RESTART_FAULTS, QuorumWorld
+from tests.simulation.shared import SHARED_LEASE_FAULTS, SharedWorld
+from tests.simulation.sharing import KILL_FAULTS, SharingWorld
+from tests.simulation.ticks import LOSSLESS_TICK_FAULTS, TICK_FAULTS, ClockJumpWorld, ScheduleChangeWorld, TickWorld
+from tests.simulation.world import CORRUPTION_FAULTS, STANDARD_FAULTS, World
+
+CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
+CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT
+CAUGHT += priorities.CAUGHT + clean_start.CAUGHT
+NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
+
+CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
+SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
+    ("election", STANDARD_FAULTS, World),
+    ("election with corrupt records", CORRUPTION_FAULTS, World),
+    ("election with restored backups", RESTORE_FAULTS, BackupWorld),
+    ("election on a file that is deleted", FILE_FAULTS, FileWorld),
+    ("election behind a proxy that outlives memcached", PROXY_FAULTS, ProxyWorld),
+    ("change notifications", HINT_FAULTS, HintWorld),
+    ("change notifications with a healthy store", HEALTHY_STORE_FAULTS, HintWorld),
+    ("schedules", TICK_FAULTS, TickWorld),
+    ("schedules with large clock jumps", LOSSLESS_TICK_FAULTS, ClockJumpWorld),
+    ("schedules that change", LOSSLESS_TICK_FAULTS, ScheduleChangeWorld),
+    ("schedules with corrupt records", CORRUPT_TICK_FAULTS, TickWorld),
+    ("ticks that kill their process", HANDOVER_FAULTS, CrashWorld),
+    ("pauses with lost records", LOST_PAUSE_FAULTS, PauseWorld),
+    ("workers with priorities", STANDARD_FAULTS, PriorityWorld),
+    ("shared leases", SHARED_LEASE_FAULTS, SharedWorld),
+    ("election on a quorum", QUORUM_FAULTS, QuorumWorld),
+    ("election on a quorum whose servers restart", RESTART_FAULTS, QuorumWorld),
+    ("buckets", NETWORK_FAULTS, SharingWorld),
+    ("buckets with crashes only", KILL_FAULTS, SharingWorld),
+    ("buckets assigned in batches", NETWORK_FAULTS, BatchWorld),
+    *retries.SIMULATIONS,
+]
+
+BREAKAGE_FAULTS = sorted(
+    {(b.kinds, b.world) for b in CAUGHT} - {(kinds, make) for _, kinds, make in SIMULATIONS}, key=str
+)
+"""The custom fault mixes of breakages. Each must be harmless while the rules are intact."""
