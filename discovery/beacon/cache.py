@@ -58,6 +58,7 @@ class SightingCache:
         self.period, self._on_query = period, on_query
         self.watchers: dict[object, tuple[str, Callback]] = {}
         self.known: dict[str, CachedAnnouncement] = {}
+        self._by_text: dict[bytes, CachedAnnouncement] = {}  # the same entries, to recognize heartbeats
         self.tick = 0
         self.last_query = ""  # the name of the last query received
         # A copy from a slower interface can arrive after the update or goodbye that superseded it.
@@ -93,24 +94,26 @@ class SightingCache:
 
     def forget(self, name: str) -> None:
         """Evict an announcement and notify its subscribers."""
-        if name in self.known:
-            self._notify("removed", self.known.pop(name).sighting)
+        if known := self.known.pop(name, None):
+            del self._by_text[known.text]
+            self._notify("removed", known.sighting)
 
     def receive(self, text: bytes, source: str, *, ended: bool) -> None:
         """Process TXT data received from the address `source`. `ended` means that its TTL is 0."""
-        name = peek_name(text)
-        known = self.known.get(name)
-        if ended or text == goodbye(name):
-            if known:
-                self._superseded.append((self.tick, known.text))
-                self.forget(name)
-        elif known and known.text == text:
+        if not ended and (known := self._by_text.get(text)):  # a heartbeat
             known.expires = self.tick + known.lifetime_ticks
             if source == known.sighting.source:
                 known.source_expires = known.expires
             elif known.source_expires < self.tick:  # the sender or this host has lost the original network
                 known.sighting, known.source_expires = replace(known.sighting, source=source), known.expires
                 self._notify("changed", known.sighting)
+            return
+        name = peek_name(text)
+        known = self.known.get(name)
+        if ended or text == goodbye(name):
+            if known:
+                self._superseded.append((self.tick, known.text))
+                self.forget(name)
         elif name and not any(
             text == old_text and tick >= self.tick - self._superseded_ticks for tick, old_text in self._superseded
         ):
@@ -129,12 +132,12 @@ class SightingCache:
             return
         sighting = replace(sighting, source=source)
         lifetime_ticks = math.ceil(EXPIRY_HEARTBEATS * TICKS_PER_PERIOD * sighting.period / self.period - 1e-6)
-        self.known[name] = CachedAnnouncement(
-            text, sighting, lifetime_ticks, self.tick + lifetime_ticks, self.tick + lifetime_ticks
-        )
+        expires = self.tick + lifetime_ticks
+        self.known[name] = self._by_text[text] = CachedAnnouncement(text, sighting, lifetime_ticks, expires, expires)
         if before is None:
             self._notify("added", sighting)
             return
+        del self._by_text[before.text]
         if with_period(before.text, 0) != with_period(text, 0):  # a new period alone is not a change
             self._superseded.append((self.tick, before.text))
             self._notify("changed", sighting)
