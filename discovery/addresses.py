@@ -222,6 +222,11 @@ def dial_order(hosts: Sequence[str], source: str, local: Sequence[Interface], ro
     )
 
 
+def is_loopback(host: str) -> bool:
+    """Return whether a host is a loopback address or `localhost`."""
+    return ip_address(host).is_loopback if is_ip_address(host) else host == "localhost"
+
+
 def is_ip_address(text: str) -> bool:
     """Return whether a string is an IP address rather than a host name."""
     with contextlib.suppress(ValueError):

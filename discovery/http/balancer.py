@@ -35,7 +35,7 @@ class Balancer:
             offer for offer in view.available(wanted) if _key(offer) not in tried and http_endpoint(offer.service.url)
         ]
         offers = [offer for offer in untried if self._avoided_until.get(_key(offer), now) <= now] or untried
-        return offers[view.next_turn(wanted) % len(offers)] if offers and not view.closed else None
+        return view.round_robin(wanted, offers) if offers and not view.closed else None
 
     def avoid(self, offer: Offer, error: Exception) -> None:
         """Start a provider's cooldown."""

@@ -112,7 +112,7 @@ class _HttpxFailover(Failover):
             raise httpx.ConnectError(str(exc)) from exc
 
     def request_to(self, provider: SplitResult) -> httpx.Request:
-        old, url = self._original, httpx.URL(f"{provider.scheme}://{provider.netloc}{self.request.target(provider)}")
+        old, url = self._original, httpx.URL(self.request.url_at(provider))
         default_host = (b"Host", old.url.netloc)  # any other value was set by the caller
         headers = [(b"Host", url.netloc) if header == default_host else header for header in old.headers.raw]
         return httpx.Request(old.method, url, headers=headers, stream=old.stream, extensions=old.extensions)

@@ -39,15 +39,11 @@ class ServiceRequest(NamedTuple):
             base, query = f"{base};{query.replace(';', '%3B').replace('/', '%2F').replace('&', ';')}", ""
         return cls(_parse_base(base), base, path, query)
 
-    def target(self, provider: SplitResult) -> str:
-        """Return the path and query to send to a provider, appended to its registered path and query."""
+    def url_at(self, provider: SplitResult) -> str:
+        """Return the URL of this request at a provider. It extends the registered path and query."""
         path = provider.path.rstrip("/") + self.path if self.path else provider.path or "/"
         query = "&".join(filter(None, (provider.query, self.query)))
-        return f"{path}?{query}" if query else path
-
-    def url_at(self, provider: SplitResult) -> str:
-        """Return the URL of this request at a provider."""
-        return f"{provider.scheme}://{provider.netloc}{self.target(provider)}"
+        return f"{provider.scheme}://{provider.netloc}{path}" + (f"?{query}" if query else "")
 
     def redirect(self, provider: SplitResult, location: str) -> str:
         """Return a redirect's location as an absolute URL: a `distributed://` one if it stays within the service."""

@@ -11,12 +11,13 @@ from discovery._compat.arguments import positional_duration
 from discovery.registry.finder import Finder
 from discovery.registry.lending.borrowing import Borrowing
 from discovery.registry.lending.rules import DEFAULT_TTL_SECONDS
-from discovery.registry.lending.waiter import Terms, Wakeup
+from discovery.registry.lending.waiter import Terms
 from discovery.registry.loan import Grant, Loan
 from discovery.registry.offer import Provider, Service
 from discovery.registry.url import ServiceQuery
 from discovery.registry.view import ServiceView
 from discovery.registry.watch import ProviderWatch, Watch
+from discovery.remote.cancellation import Wakeup
 from discovery.tuples.entry import seconds_or_forever
 from discovery.tuples.template import Fields
 from election.durations import Duration, total_seconds

@@ -17,18 +17,15 @@ from discovery.errors import (
     RequestCanceled,
     RequestExpired,
 )
-from discovery.registry.lending.waiter import Wakeup
 from discovery.registry.offer import Offer, remote_address
 from discovery.registry.transport import OfferTransport
 from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
 from discovery.remote.async_proxy import for_asyncio
-from discovery.remote.cancellation import on_cancel
 from discovery.remote.client import Call, Client
 from discovery.remote.proxy import Proxy
 from discovery.remote.threads import BlockingOperation
 from discovery.tuples.entry import seconds_or_forever
-from election.clock import uptime
 from election.durations import Duration
 
 T = TypeVar("T")
@@ -83,39 +80,26 @@ class Finder:
             for server in {*before[:1], *seen.endpoints[:1]}:
                 self.client.follow(server, seen.endpoints)
 
-    def find(self, wanted: Wanted, asked: str, timeout: Duration | None) -> Any:
+    def find(self, wanted: Wanted, requested: str, timeout: Duration | None) -> Any:
         """Return a proxy, or the URL of a `url=` service. See `Registry.lookup`."""
         try:
             url = self.view.pick(wanted, timeout).url
         except RequestExpired:
-            raise self.view.not_found_error(wanted, asked, self.transport.where) from None
+            raise self.view.not_found_error(wanted, requested, self.transport.where) from None
         address = remote_address(url)
         return url if address is None else ServiceProxy(self, wanted, address)
 
-    async def afind(self, wanted: Wanted, asked: str, timeout: Duration | None) -> Any:
+    async def afind(self, wanted: Wanted, requested: str, timeout: Duration | None) -> Any:
         """Like `find`, but wait on a thread, and return an `AsyncProxy`."""
         seconds = seconds_or_forever(timeout)
         if self.view.closed or not self.view.available(wanted):
             await BlockingOperation(lambda: self.wait_for(lambda: self.view.available(wanted), seconds)).result()
-        return for_asyncio(self.find(wanted, asked, 0))
+        return for_asyncio(self.find(wanted, requested, 0))
 
     def wait_for(self, select: Callable[[], T], seconds: float) -> T:
-        """Start the registry, and call `select` after each change of the view until it is true or the time is up.
-
-        Raises:
-            RequestCanceled: the registry was closed, or the task that awaits this thread was canceled.
-        """
+        """Start the registry, and wait as `ServiceView.wait_for` does."""
         self._start()
-        wakeup, deadline = Wakeup(), uptime() + seconds
-        on_cancel(wakeup.cancel)
-        with self.view.notifying(wakeup):
-            while True:
-                wakeup.clear()
-                if wakeup.canceled or self.view.closed:
-                    raise RequestCanceled("The lookup was canceled" if wakeup.canceled else "The registry was closed")
-                if (found := select()) or (remaining := deadline - uptime()) <= 0:
-                    return found
-                wakeup.wait(min(remaining, threading.TIMEOUT_MAX))
+        return self.view.wait_for(select, seconds)
 
     def call(self, proxy: ServiceProxy, method: str, args: Any, kwargs: Any) -> Any:
         """Call a method, and fail over to another provider if the call definitely did not run.
@@ -143,10 +127,9 @@ class Finder:
             tried.add(address)
             with contextlib.suppress(DiscoveryError):
                 self._start()
+            seconds = min(RESTART_WAIT_SECONDS, proxy._within or RESTART_WAIT_SECONDS)
             try:
-                next_address = remote_address(
-                    self.view.pick(proxy._wanted, min(RESTART_WAIT_SECONDS, proxy._within or RESTART_WAIT_SECONDS)).url
-                )
+                next_address = remote_address(self.view.pick(proxy._wanted, seconds).url)
             except RequestExpired:
                 raise error from None
             if next_address is None or next_address in tried:
@@ -180,7 +163,8 @@ class Finder:
         except RequestCanceled:
             if call in self._pending:
                 raise  # the method itself raised it
-            raise _unresponsive_error(address) from None
+            text = f"{address.host}:{address.port} has stopped announcing and is unresponsive"
+            raise ConnectionLost(text, maybe_executed=True) from None
         finally:
             self._pending.pop(call, None)
 
@@ -215,11 +199,12 @@ class Finder:
 
     def _abort_if_unresponsive(self, server: Server) -> None:
         """Probe a server while it is unannounced and has pending calls. Abort those calls if a probe fails."""
-        losses = -1
+        losses, address = -1, Address("-", *server)  # no such object, but any response proves liveness
         try:
             while losses != self._losses or not self.view.knows_server(server):
                 losses = self._losses
-                if not self._responds(server):
+                if not self._responds(address):
+                    self.lost(address)
                     for waiter, (waited, end) in list(self._pending.items()):
                         if waited == server and self._pending.pop(waiter, None) is not None:
                             end()
@@ -231,16 +216,14 @@ class Finder:
         if losses != self._losses or not self.view.knows_server(server):  # a call may have started after the last check
             self._probe(server)
 
-    def _responds(self, server: Server) -> bool:
-        """Call a nonexistent object on a server. Any response, even an error, proves that it is alive."""
-        address = Address("-", *server)
+    def _responds(self, address: Address, *failures: type[Exception]) -> bool:
+        """Call a nonexistent method, and return whether there is a response other than one of `failures`."""
         try:
             self.client.call(address, "-", within=self.probe_timeout)
-        except ConnectionLost:
-            self.lost(address)
+        except (ConnectionLost, *failures):
             return False
-        except Exception as exc:  # noqa: BLE001 - any response proves liveness
-            log.debug("%s:%s is alive: %s", *server, exc)
+        except Exception as exc:  # noqa: BLE001 - any other error proves liveness
+            log.debug("%s is alive: %s", address.place, exc)
         return True
 
     def evict_dead(self, wanted: Wanted) -> bool:
@@ -254,14 +237,8 @@ class Finder:
 
     def _is_alive(self, offer: Offer) -> bool:
         """Return whether the registry that made an offer is alive. A new one at the same address does not count."""
-        if lender := remote_address(offer.lender):
-            try:
-                self.client.call(lender, "-", within=self.probe_timeout)
-            except (ConnectionLost, NoSuchObject):
-                return False
-            except Exception as exc:  # noqa: BLE001 - any other response proves liveness
-                log.debug("%s is alive: %s", lender, exc)
-        return True
+        lender = remote_address(offer.lender)
+        return lender is None or self._responds(lender, NoSuchObject)
 
 
 class ServiceProxy(Proxy):
@@ -279,8 +256,3 @@ class ServiceProxy(Proxy):
 
     def _call(self, method: str, args: Any, kwargs: Any) -> Any:
         return self._finder.call(self, method, args, kwargs)
-
-
-def _unresponsive_error(address: Address) -> ConnectionLost:
-    text = f"{address.host}:{address.port} has stopped announcing and is unresponsive"
-    return ConnectionLost(text, maybe_executed=True)

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
 
 from discovery.errors import LoanLost, RequestCanceled
 from discovery.registry.lending.rules import guaranteed_until
-from discovery.registry.lending.waiter import Wakeup
 from discovery.registry.offer import Provider
 from discovery.remote.async_proxy import for_asyncio
+from discovery.remote.cancellation import Wakeup
 from discovery.remote.client import RemoteStream
 from discovery.remote.proxy import Proxy, address_of
 from discovery.remote.threads import BlockingOperation

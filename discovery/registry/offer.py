@@ -16,7 +16,7 @@ from typing import NamedTuple
 from discovery.addresses import Interface, dial_order
 from discovery.beacon import MAX_PROPERTIES_BYTES, pack
 from discovery.errors import BadAddress, BadAnnouncement, BadURL
-from discovery.registry.url import Metadata, check_name
+from discovery.registry.url import Metadata, ServiceURL, check_name
 from discovery.remote.address import SCHEME, Address
 
 ANNOUNCEMENT_KIND = "service"
@@ -100,8 +100,13 @@ class Offer:
 
     @property
     def key(self) -> str:
-        """Identifies this offer within its registry."""
-        return offer_key(self.service.service, self.device)
+        """Identifies this offer within its registry. Names cannot contain the separator."""
+        return f"{self.service.service}#{self.device}" if self.device else self.service.service
+
+    @property
+    def service_url(self) -> ServiceURL:
+        """The `distributed://` URL of the service."""
+        return ServiceURL(*self.service[:2])
 
     @property
     def owner_id(self) -> str:
@@ -191,11 +196,6 @@ class Offer:
             properties["mac"] = _signature(secret, self.name, properties)
         _check_printable(properties)
         return properties
-
-
-def offer_key(service: str, device: str) -> str:
-    """Return a service name, followed by the device name if there is one. Names cannot contain the separator."""
-    return f"{service}#{device}" if device else service
 
 
 class InvalidOffer(Exception):

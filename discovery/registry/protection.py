@@ -1,13 +1,14 @@
 """Combines a registry's security settings: the shared key, the signing secret, the access list and TLS."""
 
-import ipaddress
 import logging
 from dataclasses import replace
+from functools import partial
 
-from discovery.addresses import is_ip_address
+from discovery.addresses import is_loopback
 from discovery.registry.settings import signing_secret
 from discovery.remote.auth import KeySetting, configured_key
-from discovery.remote.security import TLS, Access
+from discovery.remote.client import Client
+from discovery.remote.security import TLS, Access, client_tls
 from discovery.remote.server import Server
 
 log = logging.getLogger("discovery")
@@ -21,6 +22,7 @@ class Protection:
         signing_key: signs this process's announcements. Empty for none.
         required_signature: verifies received announcements. Empty to accept all, as during a rolling upgrade.
         ring_key: the key for the connection to a ring. It is optional, because a ring cannot forge a signature.
+        client, server: create a `Client` or a `Server` with these settings.
     """
 
     def __init__(
@@ -31,11 +33,13 @@ class Protection:
         self.signing_key = secret or (key.as_bytes() if key else b"")
         self.required_signature = self.signing_key if key and key.required else secret
         self.ring_key: KeySetting = replace(key, required=False) if key else ""
+        self.client = partial(Client, tls=client_tls(tls), shared_key=key or "")
+        self.server = partial(Server, access=access, tls=tls, shared_key=key or "")
         self._should_warn = not (access or (tls and tls.authority) or (key and key.required))
 
     def warn_if_exposed(self, server: Server) -> None:
         """Log once if any host on the network can call the services of `server`."""
-        if self._should_warn and not (is_ip_address(server.bound) and ipaddress.ip_address(server.bound).is_loopback):
+        if self._should_warn and not is_loopback(server.bound):
             self._should_warn = False
             fix = (
                 "Once every process has the shared key, remove POLITICS_SHARED_KEY_MODE or required=False"

@@ -19,16 +19,9 @@ from typing import Any
 from discovery import beacon
 from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry.lending.owner import DeviceOwner
-from discovery.registry.offer import (
-    ANNOUNCEMENT_KIND,
-    MAX_REASON_BYTES,
-    SIGNATURE_REFRESH_SECONDS,
-    Offer,
-    Service,
-    offer_key,
-)
+from discovery.registry.offer import ANNOUNCEMENT_KIND, MAX_REASON_BYTES, SIGNATURE_REFRESH_SECONDS, Offer
 from discovery.registry.transport import OfferTransport
-from discovery.registry.url import Metadata, ServiceURL
+from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView
 from discovery.remote.address import Address
 from discovery.remote.server import Server
@@ -77,7 +70,7 @@ class Publisher:
         self._latest: Offer | None = None  # the most recently added offer
         self._owner = DeviceOwner(server)
         self.loans = self._owner.queue
-        self.listen, self.rival_wait = listen, RIVAL_WAIT_SECONDS
+        self.listen = listen
         self._view, self._server, self._transport, self._secret = view, server, transport, secret
         self._closed, self._since, self._heartbeat = closed, 0.0, heartbeat
         self._contested = ""  # the last announcement that passed the wait for rivals
@@ -100,55 +93,30 @@ class Publisher:
         """Return whether an offer came from this registry, even if it has since been withdrawn."""
         return received.name in self.announced or (self._latest is not None and received.has_same_owner(self._latest))
 
-    def add(
-        self,
-        service_url: ServiceURL,
-        target: Any,
-        endpoint: str | None,
-        description: str,
-        expires: Expiry,
-        shared: bool,
-        metadata: Metadata = (),
-        *,
-        unhealthy: str | None = None,
-        fence: int = 0,
-        device: str = "",
-    ) -> Offer:
+    def add(self, draft: Offer, target: Any = None, expires: Expiry = None, unhealthy: str | None = None) -> Offer:
         """Claim a name, publish a service and return its offer. See `Registry.register`.
 
-        `unhealthy` is the result of the first health check, or None if the service has no check.
+        `draft` is an offer without a name and addresses. `unhealthy` is the result of the first health check, or None
+        if the service has no check.
         """
-        key = offer_key(service_url.service, device)
-        if (previous := self.offers.get(key)) and 0 < previous.fence < fence:
+        service_url = draft.service_url
+        if (previous := self.offers.get(draft.key)) and 0 < previous.fence < draft.fence:
             self.withdraw(previous)  # re-elected before the end of the previous term was noticed
-        with self._claim(service_url.app, key):
-            self._discover_providers(service_url, shared)
-            if not shared or any(other.unique for other in self._view.providers(service_url)):
+        with self._claim(service_url.app, draft.key):
+            self._discover_providers(service_url, shared=not draft.unique)
+            if draft.unique or any(other.unique for other in self._view.providers(service_url)):
                 self._check_name_free(service_url, "")
-            skip_wait = (
-                not shared
-                and self._contested in self.announced
-                and self._view.count(service_url.app) <= len(self.offers)
-            )
-            draft = Offer("", Service(*service_url, endpoint or "", description), "", unique=not shared)
-            draft = replace(draft, metadata=metadata, unhealthy=unhealthy or "", fence=fence, device=device)
-            mine = self._publish(draft, target, skip_wait=skip_wait, has_check=unhealthy is not None)
+            skip_wait = draft.unique and self._is_uncontested(service_url.app)
+            mine = self._publish(draft, target, unhealthy, skip_wait=skip_wait)
             try:
                 if skip_wait:
-                    with self._lock:
-                        self._turn = turn = max(self._turn + FAST_CLAIM_GAP_SECONDS, uptime())
-                    self._wait(turn - uptime(), service_url)
-                elif not shared:
-                    started = uptime()
-                    self._transport.settle()
-                    self._wait(max(self.rival_wait, 2 * (uptime() - started)), service_url)  # a rival may be as slow
-                    self._transport.settle()
-                    self._check_name_free(service_url, mine.name)
-                    self._contested = mine.name
+                    self._pace_fast_claim(service_url)
+                elif mine.unique:
+                    self._wait_for_rivals(mine)
                 if not self._is_offered(mine):
                     raise ServiceNotFound(f"{service_url} was unregistered while it was being registered")
-                if not shared:
-                    self._unique.add(service_url.service)
+                if mine.unique:
+                    self._unique.add(mine.key)
                 if expires is not None:
                     self._expire(mine, expires)
             except BaseException:
@@ -248,6 +216,24 @@ class Publisher:
             self._wait(self._since + beacon.QUERY_TIMEOUT_SECONDS - uptime(), service_url)
         self._transport.settle()
 
+    def _is_uncontested(self, app: str) -> bool:
+        """Return whether a claim may skip the wait for rivals. See `RIVAL_WAIT_SECONDS`."""
+        return self._contested in self.announced and self._view.count(app) <= len(self.offers)
+
+    def _pace_fast_claim(self, service_url: ServiceURL) -> None:
+        with self._lock:
+            self._turn = turn = max(self._turn + FAST_CLAIM_GAP_SECONDS, uptime())
+        self._wait(turn - uptime(), service_url)
+
+    def _wait_for_rivals(self, mine: Offer) -> None:
+        """Wait for concurrent claims of an announced name, and raise `ServiceTaken` if one of them wins."""
+        started = uptime()
+        self._transport.settle()
+        self._wait(max(RIVAL_WAIT_SECONDS, 2 * (uptime() - started)), mine.service_url)  # a rival may be as slow
+        self._transport.settle()
+        self._check_name_free(mine.service_url, mine.name)
+        self._contested = mine.name
+
     def _check_name_free(self, service_url: ServiceURL, mine: str) -> None:
         """Raise `ServiceTaken` if another process provides this service.
 
@@ -261,13 +247,12 @@ class Publisher:
                     "register it with shared=True (or --shared) in every provider"
                 )
 
-    def _publish(self, draft: Offer, target: Any, *, skip_wait: bool, has_check: bool) -> Offer:
+    def _publish(self, draft: Offer, target: Any, unhealthy: str | None, *, skip_wait: bool) -> Offer:
         """Serve `target`, complete `draft` with a name and addresses, and announce it."""
-        service_url, endpoint = ServiceURL(*draft.service[:2]), draft.service.url
-        key, history = draft.key, self._owner.read_history(draft)
+        key, endpoint, history = draft.key, draft.service.url, self._owner.read_history(draft)
         with self._lock:
             if self._closed.is_set():
-                raise _closed_error(service_url)
+                raise _closed_error(draft.service_url)
             self._server.start()
             address = None if target is None else Address.parse(self._server.serve(target))
             service = draft.service._replace(url=endpoint or str(address))
@@ -275,12 +260,12 @@ class Publisher:
             if skip_wait:
                 name = f"{ANNOUNCEMENT_KIND}-0000{name[-12:]}"
             self._served[key] = address
+            offer = replace(draft, name=name, service=service, unhealthy=unhealthy or "")
+            # Lend before announcing, since a borrower may call immediately.
             lent = endpoint if target is None else target
-            mine = self._latest = self._owner.add(  # before announcing, since a borrower may call immediately
-                replace(draft, name=name, service=service), lent, address, partial(self._change, key), history
-            )
+            mine = self._latest = self._owner.add(offer, lent, address, partial(self._change, key), history)
             try:
-                if has_check:  # a failure must always fit in the announcement
+                if unhealthy is not None:  # a failure must always fit in the announcement
                     beacon.pack(replace(mine, unhealthy="-" * MAX_REASON_BYTES).properties(self._secret, time.time()))
                 with self._announcing:
                     self._announce(mine)
@@ -301,13 +286,13 @@ class Publisher:
         self.announced.add(mine.name)
         self._view.put(mine)
 
-    def _change(self, name: str, on_loan: bool | None) -> int:
+    def _change(self, key: str, on_loan: bool | None) -> int:
         """Announce a new revision of an offer. An `on_loan` of None keeps the loan state.
 
         Returns the revision, or 0 if the service was withdrawn.
         """
         with self._announcing:
-            if (offer := self.offers.get(name)) is None:
+            if (offer := self.offers.get(key)) is None:
                 return 0
             offer = offer.changed(offer.on_loan if on_loan is None else on_loan)
             self._announce(offer)
@@ -331,10 +316,9 @@ class Publisher:
     def _withdraw_expired(self, events: EventStream) -> None:
         for event in events:
             if event.kind == "delete":
-                name, announced = event.tuple
-                offer = self.offers.get(name)
-                if offer is not None and offer.name == announced:
-                    with _logged(f"cannot withdraw expired service {name}"):
+                key, name = event.tuple
+                if (offer := self.offers.get(key)) and offer.name == name:
+                    with _logged(f"cannot withdraw expired service {key}"):
                         self.withdraw(offer)
 
     def _rivals(self) -> set[tuple[ServiceURL, str]]:
@@ -342,9 +326,13 @@ class Publisher:
 
         This happens when a provider was paused or partitioned for long enough that another one claimed the name.
         """
-        ours = [(ServiceURL(*mine.service[:2]), mine) for name, mine in [*self.offers.items()] if name in self._unique]
-        found = ((url, other) for url, mine in ours for other in self._view.providers(url) if other.name != mine.name)
-        return {(url, other.service.url) for url, other in found}
+        return {
+            (mine.service_url, other.service.url)
+            for mine in list(self.offers.values())
+            if mine.key in self._unique
+            for other in self._view.providers(mine.service_url)
+            if other.name != mine.name
+        }
 
     def _maintain(self) -> None:
         """Re-announce offers when this host's addresses change or their signatures age, and warn of rivals.
@@ -362,9 +350,9 @@ class Publisher:
                 self._secret and uptime() - signed >= SIGNATURE_REFRESH_SECONDS
             ):
                 hosts, signed = now, uptime()
-                for name in list(self.offers):
-                    with _logged(f"cannot announce {name} again"):
-                        self._change(name, None)
+                for key in list(self.offers):
+                    with _logged(f"cannot announce {key} again"):
+                        self._change(key, None)
 
 
 @contextlib.contextmanager

@@ -19,35 +19,32 @@ import socket
 import threading
 import time
 from collections.abc import Mapping, Sequence
-from functools import partial
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from discovery import beacon
 from discovery.addresses import configured_interfaces
 from discovery.beacon import dnssd
 from discovery.errors import BadTime, DiscoveryError, ServiceNotFound, ServiceTaken
-from discovery.registry import offer
 from discovery.registry.consumer import ServiceConsumer
 from discovery.registry.dnssd import StandardPublisher
 from discovery.registry.finder import Finder
 from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS, Check, HealthMonitor
 from discovery.registry.leadership import LeaderTerm, check_leadership
 from discovery.registry.lending.borrowing import Borrowing
-from discovery.registry.offer import InvalidOffer
+from discovery.registry.offer import InvalidOffer, Offer, parse
 from discovery.registry.protection import Protection
-from discovery.registry.publisher import Publisher
+from discovery.registry.publisher import LISTEN_SECONDS, Publisher
 from discovery.registry.ring_transport import RingTransport
-from discovery.registry.settings import check_endpoint, reject_unexpanded
+from discovery.registry.settings import draft_offer, reject_unexpanded
 from discovery.registry.shutdown import close_at_exit, drain_calls
 from discovery.registry.transport import MulticastTransport, OfferTransport, Properties
 from discovery.registry.upkeep import keep_up
-from discovery.registry.url import ServiceURL, check_metadata, check_name
+from discovery.registry.url import check_name
 from discovery.registry.view import ServiceView
 from discovery.remote.auth import KeySetting
-from discovery.remote.client import Client
 from discovery.remote.proxy import validate_timeout
-from discovery.remote.security import TLS, Access, client_tls
-from discovery.remote.server import Server
+from discovery.remote.security import TLS, Access
 from discovery.remote.threads import BlockingOperation
 from discovery.signals import SignalQueue
 from discovery.tuples.entry import Expiry
@@ -57,6 +54,8 @@ from election.runtime.forks import call_after_fork
 if TYPE_CHECKING:
     from election.register import Register
 
+CONNECT_TIMEOUT_SECONDS = 2.0
+RING_TIMEOUT_SECONDS = 10.0
 log = logging.getLogger("discovery")
 
 
@@ -115,64 +114,39 @@ class Registry(ServiceConsumer):
         heartbeat: Duration = beacon.HEARTBEAT_SECONDS,
     ) -> None:
         self._arguments = {name: value for name, value in locals().items() if name != "self"}  # for a forked child
-        heartbeat = total_seconds(heartbeat)
-        interfaces = configured_interfaces(interfaces)
         if store is not None and ring is not None:
             raise TypeError("Pass either store= or ring=, not both")
         self.app = check_name(app or f"{socket.gethostname()}_{os.getpid()}", "app")
         for setting, value in {"app": app, "ring": ring, "advertise": advertise}.items():
             reject_unexpanded(value or "", setting)
-        self.refused = 0
-        self._closed = threading.Event()
+        heartbeat, interfaces = total_seconds(heartbeat), configured_interfaces(interfaces)
+
+        self.refused, self._started, self._interfaces = 0, False, interfaces
+        self._closed, self._lock = threading.Event(), threading.Lock()
         self._starting = threading.Lock()  # held while the transport starts, which can be slow
-        self._lock = threading.Lock()
-        self._started = False
         self._signals: SignalQueue | None = None
+
         self._protection = protection = Protection(shared_key, secret, access, tls)
-        self._view = ServiceView()
-        self._interfaces, self._standard = interfaces, StandardPublisher(interfaces)
-        tls_context = client_tls(tls)
-        self._client = Client(
-            tls=tls_context,
-            shared_key=protection.key or "",
+        self._client = protection.client(
             timeout=None if timeout is None else validate_timeout(timeout),
-            connect_timeout=2.0,
+            connect_timeout=CONNECT_TIMEOUT_SECONDS,
             server=lambda: self._server,
             lost=lambda address: self._finder.lost(address),
         )
-        self._server = Server(
-            port=port,
-            advertise=advertise,
-            interfaces=interfaces,
-            access=access,
-            tls=tls,
-            shared_key=protection.key or "",
-            client=self._client,
-            keep=keep,
+        self._server = protection.server(
+            port=port, advertise=advertise, interfaces=interfaces, client=self._client, keep=keep
         )
-        self._transport: OfferTransport
-        if store is not None:
-            from discovery.registry.store_transport import StoreTransport  # most registries need no store
+        self._transport = transport = self._make_transport(store, ring, heartbeat)
+        self._server.toward = transport.hosts
 
-            self._transport = StoreTransport(store, self._on_announcement, heartbeat)
-        elif ring is not None:
-            self._transport = RingTransport(
-                ring,
-                Client(tls=tls_context, shared_key=protection.ring_key, timeout=10.0),
-                self._on_announcement,
-                heartbeat,
-            )
-        else:
-            self._transport = MulticastTransport(interfaces, self._on_announcement, heartbeat)
-        self._server.toward = self._transport.hosts
-        self._finder = Finder(self._view, self._transport, self._client, max(1.0, heartbeat), interfaces, self.start)
-        status_client = Client(tls=tls_context, shared_key=protection.key or "")
-        self._borrowing = Borrowing(self._view, self._transport, self._client, status_client)
+        self._view = view = ServiceView()
+        self._finder = Finder(view, transport, self._client, max(1.0, heartbeat), interfaces, self.start)
+        self._borrowing = Borrowing(view, transport, self._client, status_client=protection.client())
+        listen = LISTEN_SECONDS if store is None else 0.0  # a store lists all offers immediately
         self._publisher = Publisher(
-            self._view, self._server, self._transport, protection.signing_key, self._closed, heartbeat
+            view, self._server, transport, protection.signing_key, self._closed, heartbeat, listen
         )
-        if store is not None:
-            self._publisher.listen = 0.0  # a store lists all offers immediately
+        self._standard = StandardPublisher(interfaces)
         call_after_fork(self._reset_after_fork)
 
     def start(self) -> Registry:
@@ -257,36 +231,23 @@ class Registry(ServiceConsumer):
         """
         if (target is None) == (url is None):
             raise TypeError(f"{name}: pass either a target or url=")
-        service_url = ServiceURL(self.app, check_name(name, "service"))
-        reject_unexpanded(name, "The service name")
-        pairs = check_metadata(metadata)
-        device = "" if device is None else check_name(device, "device")
-        reject_unexpanded(device, "device")
-        if url is not None:
-            check_endpoint(url, name)
-        elif service_type is not None:
+        draft = draft_offer(self.app, name, url, description, metadata, device)
+        if service_type is not None and url is None:
             raise TypeError(f"{name}: service_type needs url=, because standard clients cannot call a Python object")
         check_leadership(term, hostname, url)
         monitor = None if check is None else HealthMonitor(name, url, check, check_interval, check_timeout)
         self.start()
         records = self._standard.prepare(name, url or "", service_type, hostname)
-        shared = shared or bool(term or device)
-        add = partial(self._publisher.add, service_url, target, url, description, expires, shared, pairs, device=device)
+        draft = replace(draft, unique=not (shared or term or device), fence=term.fence if term else 0)
         try:
-            add = partial(add, unhealthy=monitor.start() if monitor else None, fence=term.fence if term else 0)
-            try:
-                mine = add()
-            except ServiceTaken:
-                if not self._finder.evict_dead(service_url):
-                    raise
-                mine = add()
+            mine = self._claim(draft, target, expires, unhealthy=monitor.start() if monitor else None)
             keep_up(self._publisher, mine, monitor, term, records)
         except BaseException:
             if monitor:
                 monitor.stop()
             raise
         self._protection.warn_if_exposed(self._server)
-        return str(service_url)
+        return str(draft.service_url)
 
     def unregister(self, name: str, *, device: str | None = None) -> None:
         """Withdraw a service, or only one `device` of it. Further calls to it are rejected, and any loan of it ends.
@@ -362,6 +323,25 @@ class Registry(ServiceConsumer):
     def __repr__(self) -> str:
         return f"<Registry of {self.app} on {self._transport.where}, offering {len(self._publisher.offers)}>"
 
+    def _make_transport(self, store: str | Register | None, ring: str | None, heartbeat: float) -> OfferTransport:
+        if store is not None:
+            from discovery.registry.store_transport import StoreTransport  # most registries need no store
+
+            return StoreTransport(store, self._on_announcement, heartbeat)
+        if ring is not None:
+            client = self._protection.client(shared_key=self._protection.ring_key, timeout=RING_TIMEOUT_SECONDS)
+            return RingTransport(ring, client, self._on_announcement, heartbeat)
+        return MulticastTransport(self._interfaces, self._on_announcement, heartbeat)
+
+    def _claim(self, draft: Offer, target: Any, expires: Expiry, unhealthy: str | None) -> Offer:
+        """Publish a service. If a crashed provider still has its name, evict that provider and try again."""
+        try:
+            return self._publisher.add(draft, target, expires, unhealthy)
+        except ServiceTaken:
+            if not self._finder.evict_dead(draft.service_url):
+                raise
+            return self._publisher.add(draft, target, expires, unhealthy)
+
     def _check_open(self) -> None:
         if self._closed.is_set():
             raise DiscoveryError(f"{self!r} is closed")
@@ -384,14 +364,15 @@ class Registry(ServiceConsumer):
         if properties is None:
             if name not in self._publisher.announced:  # our own services stay known without a network
                 self._finder.forget(name)
-            return None
+            return
         try:
-            received = offer.parse(name, properties, self._protection.required_signature, time.time())
+            received = parse(name, properties, self._protection.required_signature, time.time())
         except InvalidOffer as exc:
             self.refused += 1
             if self.refused & (self.refused - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
                 log.warning("ignored an announcement: %s (%s ignored so far)", exc, self.refused)
-            return None
+            return
         if self._publisher.is_own(received):
-            return self._publisher.receive(received)
-        return self._finder.receive(received, source, verified=bool(self._protection.required_signature))
+            self._publisher.receive(received)
+        else:
+            self._finder.receive(received, source, verified=bool(self._protection.required_signature))

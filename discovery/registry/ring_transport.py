@@ -32,6 +32,8 @@ class RingTransport:
     network I/O on their own threads, so callers never block. A single writer ensures that no tuple is written twice.
     """
 
+    announcement_count = 0  # a ring's response time does not depend on the number of offers
+
     def __init__(self, ring: str, client: Client, on_announcement: AnnouncementHandler, heartbeat: float) -> None:
         where, self.hosts = f"the ring {ring}", store_hosts(f"ring://{ring}")
         self._client, self._ended, heartbeat = client, Stop(), checked_period(heartbeat)
@@ -41,12 +43,7 @@ class RingTransport:
 
     @property
     def where(self) -> str:
-        down = self._listener.lost and self._listener._followed is None
-        return f"{self._listener.where}{', which is unreachable' if down else ''}"
-
-    @property
-    def announcement_count(self) -> int:
-        return 0  # a ring's response time does not depend on the number of offers
+        return self._listener.where + (", which is unreachable" if self._listener.is_down else "")
 
     def settle(self) -> None:
         pass
@@ -182,6 +179,11 @@ class _Listener:
         self._lock = threading.Lock()  # held while `on_announcement` is called, to keep changes in order
         self._followed: tuple[RemoteSpace, RemoteEvents] | None = None
         self._thread = threading.Thread(target=self._run, name="registry listener", daemon=True)
+
+    @property
+    def is_down(self) -> bool:
+        """Whether the ring was lost and has not been reached since."""
+        return self.lost and self._followed is None
 
     def start(self) -> None:
         """Read the ring now if it is up, so that the first lookup sees its offers, then follow it in the background."""

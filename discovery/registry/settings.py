@@ -3,8 +3,11 @@
 import logging
 import os
 import re
+from collections.abc import Mapping
 
 from discovery.errors import BadURL
+from discovery.registry.offer import Offer, Service
+from discovery.registry.url import check_metadata, check_name
 from election.variables import OBVIOUS_VARIABLE
 
 log = logging.getLogger("discovery")
@@ -12,6 +15,19 @@ log = logging.getLogger("discovery")
 _URL = re.compile(r"(?P<scheme>[\w+.:-]+://)?(?:.*@)?(?P<authority>[^/?#]*)(?P<rest>.*)", re.DOTALL)
 _PERCENT_ENCODED = re.compile("%[0-9A-F]{2}")
 _SCHEMES_WITH_HOST = {"http://", "https://", "ws://", "wss://", "tcp://", "grpc://"}
+
+
+def draft_offer(
+    app: str, name: str, url: str | None, description: str, metadata: Mapping[str, str] | None, device: str | None
+) -> Offer:
+    """Validate the arguments of `Registry.register`, and return an offer that `Publisher.add` completes."""
+    reject_unexpanded(check_name(name, "service"), "The service name")
+    pairs = check_metadata(metadata)
+    if device is not None:
+        reject_unexpanded(check_name(device, "device"), "device")
+    if url is not None:
+        check_endpoint(url, name)
+    return Offer("", Service(app, name, url or "", description), "", metadata=pairs, device=device or "")
 
 
 def reject_unexpanded(text: str, setting: str) -> None:

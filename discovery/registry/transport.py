@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from ipaddress import ip_address
 from typing import Protocol
 
-from discovery.addresses import is_ip_address
+from discovery.addresses import is_loopback
 from discovery.beacon import Announcement, Beacon, Change, Sighting
 from discovery.errors import MulticastUnavailable
 from discovery.registry.offer import ANNOUNCEMENT_KIND, remote_address
@@ -36,11 +35,6 @@ def is_reachable_by_peers(properties: Properties, hosts: Sequence[str]) -> bool:
         return True
     _warn("loopback", "%s is not announced until this host has a non-loopback address", properties["name"])
     return False
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a host is a loopback address or `localhost`."""
-    return ip_address(host).is_loopback if is_ip_address(host) else host == "localhost"
 
 
 class OfferTransport(Protocol):
@@ -116,9 +110,8 @@ class MulticastTransport:
         else:
             address = remote_address(properties["url"]) or remote_address(properties["lender"])
             port = address.port if address else 0
-            subject = properties["name"]
             self._announced[name] = self._beacon.announce(
-                ANNOUNCEMENT_KIND, properties, name, subject=subject, port=port
+                ANNOUNCEMENT_KIND, properties, name, subject=properties["name"], port=port
             )
 
     def withdraw(self, name: str) -> None:

@@ -16,7 +16,7 @@ import logging
 import random
 import threading
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -25,8 +25,10 @@ from discovery.errors import BadTemplate, RequestCanceled, RequestExpired, Servi
 from discovery.registry.offer import Offer, Service
 from discovery.registry.url import ServiceQuery
 from discovery.registry.watch import OfferWatch, Watch
+from discovery.remote.cancellation import Wakeup, on_cancel
 from discovery.tuples.entry import seconds_or_forever
 from discovery.tuples.template import Fields, Template
+from election.clock import uptime
 from election.durations import Duration
 
 log = logging.getLogger("discovery")
@@ -37,6 +39,7 @@ _FENCE = attrgetter("fence")
 _Key = tuple[str | None, str]
 Wanted = _Key | ServiceQuery
 """The app (None for any) and the service name to look up, with or without a metadata filter."""
+T = TypeVar("T")
 W = TypeVar("W", bound=OfferWatch[Any])
 
 
@@ -113,7 +116,6 @@ class ServiceView:
         self._delivering = False  # whether a thread is delivering them
         self._closed = False
         self._lock = threading.Lock()
-        self._freed = threading.Condition(self._lock)
 
     def put(self, offer: Offer, verified: bool = False) -> None:
         """Add or replace an announced offer.
@@ -168,19 +170,31 @@ class ServiceView:
             RequestExpired: none became available in time.
             RequestCanceled: the view was closed.
         """
-        found = self.available(wanted)
-        if not found:
-            seconds = min(seconds_or_forever(timeout), threading.TIMEOUT_MAX)
-            with self._freed:
-                self._freed.wait_for(lambda: self._closed or self.available(wanted), seconds)
-                found = self.available(wanted)
-            if not found:
-                raise RequestCanceled("The registry was closed") if self._closed else RequestExpired(f"no {wanted}")
-        return found[self._index.next_turn(wanted) % len(found)].service
+        offers = self.available(wanted) or self.wait_for(lambda: self.available(wanted), seconds_or_forever(timeout))
+        if not offers:
+            raise RequestExpired(f"no {wanted}")
+        return self.round_robin(wanted, offers).service
 
-    def next_turn(self, wanted: Wanted) -> int:
-        """Advance the round-robin counter that `pick` uses, and return it."""
-        return self._index.next_turn(wanted)
+    def round_robin(self, wanted: Wanted, offers: Sequence[Offer]) -> Offer:
+        """Return the next of `offers`. Each name and filter has its own counter."""
+        return offers[self._index.next_turn(wanted) % len(offers)]
+
+    def wait_for(self, select: Callable[[], T], seconds: float) -> T:
+        """Call `select` after each change until it is true or the time is up, and return its last result.
+
+        Raises:
+            RequestCanceled: the view was closed, or the task that awaits this thread was canceled.
+        """
+        wakeup, deadline = Wakeup(), uptime() + seconds
+        on_cancel(wakeup.cancel)
+        with self.notifying(wakeup):
+            while True:
+                wakeup.clear()
+                if wakeup.canceled or self._closed:
+                    raise RequestCanceled("The lookup was canceled" if wakeup.canceled else "The registry was closed")
+                if (found := select()) or (remaining := deadline - uptime()) <= 0:
+                    return found
+                wakeup.wait(min(remaining, threading.TIMEOUT_MAX))
 
     def get(self, name: str) -> Offer | None:
         """Return the offer with this announcement name, or None."""
@@ -200,7 +214,7 @@ class ServiceView:
         if len(available) in (0, len(known)):
             return None
         if any(offer.service.url == url and not offer.on_loan and offer not in available for offer in known):
-            return available[self._index.next_turn(wanted) % len(available)].service
+            return self.round_robin(wanted, available).service
         return None
 
     def knows_server(self, server: tuple[str, int]) -> bool:
@@ -293,7 +307,6 @@ class ServiceView:
         self._wake_all()  # even a removal can make an offer available, if it had the highest fencing token
 
     def _wake_all(self) -> None:
-        self._freed.notify_all()
         for wakeup in self._wakeups:
             wakeup.set()
 

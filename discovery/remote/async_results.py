@@ -33,7 +33,7 @@ class AsyncRunner:
     def __init__(self) -> None:
         self._app_loop: asyncio.AbstractEventLoop | None = None
 
-    def notice(self) -> None:
+    def use_running_loop(self) -> None:
         """Use the current thread's running event loop, if any."""
         with contextlib.suppress(RuntimeError):
             self._app_loop = asyncio.get_running_loop()

@@ -8,6 +8,17 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
+class Wakeup(threading.Event):
+    """Wakes a waiting thread when anything has changed, or to make it give up."""
+
+    canceled = False
+
+    def cancel(self) -> None:
+        """Make the waiter give up."""
+        self.canceled = True
+        self.set()
+
+
 class CancelScope:
     """Collects the functions that interrupt one operation. Thread-safe."""
 

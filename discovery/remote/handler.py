@@ -34,7 +34,7 @@ class ConnectionHandler:
         peer: the client's address, for logging.
         table: the callable objects.
         codec: serializes values.
-        loops: runs async methods.
+        runner: runs async methods.
         watching: `with watching(connection, callback)` calls `callback` if the client disconnects inside the block.
         warn: `warn(key, text, *args)` logs a warning, rate-limited per key.
     """
@@ -46,12 +46,12 @@ class ConnectionHandler:
         *,
         table: objects.ObjectTable,
         codec: Codec,
-        loops: AsyncRunner,
+        runner: AsyncRunner,
         watching: Callable[[MessageSocket, Callable[[], None]], AbstractContextManager[None]],
         warn: Callable[..., None],
     ) -> None:
         self._connection, self._peer, self._warn = connection, peer, warn
-        self._table, self._codec, self._loops, self._watching = table, codec, loops, watching
+        self._table, self._codec, self._runner, self._watching = table, codec, runner, watching
 
     def run(self, context: ssl.SSLContext | None, key: SharedKey | None = None) -> None:
         """Send the greeting, over TLS if `context` is given, and handle calls until the client disconnects."""
@@ -102,7 +102,7 @@ class ConnectionHandler:
         target = self._table.find(object_id)
         result = objects.method(target, name)(*args, **kwargs)
         if type(result) in ASYNC_RESULT_TYPES:
-            return self._loops.finish(result)
+            return self._runner.finish(result)
         if name in ("__call__", "new") and isinstance(target, type) and isinstance(result, target):
             self._table.lend(result)
         return result

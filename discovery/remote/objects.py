@@ -32,7 +32,7 @@ def address_of(target: Any, near: str = "") -> Address | None:
 def found_at(address: Address) -> Any:
     """Return the object at `address` if this process serves it, or else None."""
     table, target = _objects.get((address.object_id, address.port), (None, None))
-    return target if table is not None and table.is_called(address.host) else None
+    return target if table is not None and table.has_host(address.host) else None
 
 
 def _identity(target: Any) -> object:
@@ -65,7 +65,7 @@ class ObjectTable:
         self._advertised_hosts.add(host)
         return Address(object_id, host, self.port)
 
-    def is_called(self, host: str) -> bool:
+    def has_host(self, host: str) -> bool:
         """Return whether `host` is a local address, or one that this server has advertised."""
         return host in self._advertised_hosts or host in {str(interface.ip) for interface in local_interfaces()}
 
@@ -132,7 +132,7 @@ class ObjectTable:
     def remove(self, target: Any) -> None:
         """Stop serving an object, under all of its ids."""
         with self._lock:
-            for object_id in [key for key, value in self._objects.items() if _identity(value) == _identity(target)]:
+            for object_id in self._ids_of(target):
                 self._remove(object_id)
 
     def remove_address(self, address: Address) -> None:
@@ -141,8 +141,7 @@ class ObjectTable:
             if (target := self._objects.get(address.object_id)) is None:
                 return
             self._remove(address.object_id)
-            ids = [key for key, value in self._objects.items() if _identity(value) == _identity(target)]
-            added = [key for key in ids if key not in self._lent and (key, self.port) in _objects]
+            added = [key for key in self._ids_of(target) if key not in self._lent and (key, self.port) in _objects]
             if added:
                 _by_identity.setdefault(_identity(target), (self, added[-1]))
             else:
@@ -160,7 +159,7 @@ class ObjectTable:
             for object_id in list(self._objects):
                 self._remove(object_id)
 
-    def let_go(self) -> None:
+    def drop_expired(self) -> None:
         """Drop lent objects that have expired. Cheap enough to call often."""
         now = self._clock()
         with self._lock:
@@ -171,6 +170,9 @@ class ObjectTable:
 
     def __len__(self) -> int:
         return len(self._objects)
+
+    def _ids_of(self, target: Any) -> list[str]:
+        return [key for key, value in self._objects.items() if _identity(value) == _identity(target)]
 
     def _put(self, target: Any, object_id: str) -> str:
         self._objects[object_id] = target

@@ -197,7 +197,7 @@ class Server:
             ValueError: `name` is in use, or is not valid in an address.
         """
         self.start()
-        self._async_runner.notice()
+        self._async_runner.use_running_loop()
         return str(self._table.add(target, name))
 
     def lend(self, target: Any, keep: Duration = 0.0) -> Address:
@@ -315,7 +315,7 @@ class Server:
         if now < self._next_tick:
             return  # the listener also calls this for each new client
         self._next_tick = now + self._interval
-        self._table.let_go()
+        self._table.drop_expired()
         self._client.tidy()
         with self._lock:
             waiting = [connection for connection in self._connections if _is_idle(connection)]
@@ -331,7 +331,7 @@ class Server:
                 peer,
                 table=self._table,
                 codec=self._codec,
-                loops=self._async_runner,
+                runner=self._async_runner,
                 watching=self._watching,
                 warn=self._warn,
             )

@@ -13,12 +13,13 @@ from functools import partial
 
 from discovery.errors import ConnectionLost
 from discovery.registry.lending.lender import check_ttl, printable_holder
-from discovery.registry.lending.waiter import RETRY_SECONDS, LoanWaiter, Reservation, Terms, Wakeup
+from discovery.registry.lending.waiter import RETRY_SECONDS, LoanWaiter, Reservation, Terms
 from discovery.registry.loan import Grant
 from discovery.registry.offer import Offer, Provider, remote_address
 from discovery.registry.transport import OfferTransport
 from discovery.registry.view import ServiceView
 from discovery.remote.address import Address
+from discovery.remote.cancellation import Wakeup
 from discovery.remote.client import RESPONSE_GRACE_SECONDS, Client
 from election.clock import uptime
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 from math import inf
 from typing import Any, NamedTuple
 
+from discovery.addresses import is_loopback
 from discovery.registry.lending.journal import Journal
 from discovery.registry.lending.lender import LoanEndpoint
 from discovery.registry.lending.queue import Device, LoanQueue
 from discovery.registry.lending.rules import LoanRecord
 from discovery.registry.offer import Offer
-from discovery.registry.transport import is_loopback
 from discovery.remote.address import Address
 from discovery.remote.server import Server
 

@@ -28,6 +28,7 @@ from discovery.registry.lending import rules
 from discovery.registry.offer import Offer, remote_address
 from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
+from discovery.remote.cancellation import Wakeup
 from discovery.remote.client import RESPONSE_GRACE_SECONDS, Client, RemoteStream
 from election.clock import uptime
 
@@ -37,17 +38,6 @@ RETRY_SECONDS = 0.5
 """The delay before a failed request is repeated."""
 CONFIRM_TIMEOUT_SECONDS = 5.0
 _TRANSIENT_ERRORS = (ConnectionLost, ServiceNotFound, NoSuchObject, LoanLost)
-
-
-class Wakeup(threading.Event):
-    """Wakes a waiter when anything has changed."""
-
-    canceled = False
-
-    def cancel(self) -> None:
-        """Make the waiter give up."""
-        self.canceled = True
-        self.set()
 
 
 @dataclass(frozen=True)

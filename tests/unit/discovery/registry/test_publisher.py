@@ -29,6 +29,10 @@ class Waits(threading.Event):
         return False
 
 
+def draft(name: str, *, shared: bool = False) -> Offer:
+    return Offer("", Service("app", name, "http://mine.example.com", ""), "", unique=not shared)
+
+
 @pytest.mark.parametrize(
     ("others", "seconds"),
     [
@@ -52,7 +56,7 @@ def test_large_network_waits_for_the_full_reply_window(
     )
     publisher.start()
     with pytest.raises(ServiceTaken):
-        publisher.add(where, None, "http://y.example.com", "", None, shared=False)
+        publisher.add(draft("Taken"))
     assert waits.seconds == pytest.approx(seconds)
 
 
@@ -66,7 +70,7 @@ def test_sole_provider_of_an_app_waits_for_rivals_only_once() -> None:
 
     def contests(name: str) -> int:
         waits.seconds.clear()
-        publisher.add(ServiceURL("app", name), None, "http://y.example.com", "", None, shared=False)
+        publisher.add(draft(name))
         return waits.seconds.count(RIVAL_WAIT_SECONDS)
 
     assert [contests(name) for name in "abc"] == [1, 0, 0]
@@ -87,7 +91,7 @@ def test_service_can_be_borrowed_as_soon_as_it_is_announced() -> None:
     transport = SimpleNamespace(announcement_count=0, settle=list, publish=publish)
     with Server("127.0.0.1") as server:
         publisher = Publisher(ServiceView(), server, cast(OfferTransport, transport), b"", threading.Event())
-        publisher.add(ServiceURL("app", "Printer"), None, "http://x.example.com", "", None, shared=True)
+        publisher.add(draft("Printer", shared=True))
     assert given
 
 
@@ -98,7 +102,7 @@ def test_second_provider_of_an_unshared_name_is_logged(caplog: pytest.LogCapture
         publisher = Publisher(view, server, cast(OfferTransport, transport), b"", closed, heartbeat=0.01, listen=0.0)
         publisher.start()
         for name in ("Shared", "Stock"):
-            publisher.add(ServiceURL("app", name), None, "http://x.example.com", "", None, shared=name == "Shared")
+            publisher.add(draft(name, shared=name == "Shared"))
         for number, name in enumerate(("Shared", "Stock")):
             view.put(Offer(f"service-fffffffffffffff{number}", Service("app", name, "http://y.example.com", ""), ""))
         until(lambda: caplog.messages)
