@@ -6,12 +6,12 @@ import threading
 from typing import Any, TypeVar
 
 from discovery.registry.registry import Registry
-from election.runtime.forks import call_after_fork
+from election.runtime.forks import ProcessLocal
 
 T = TypeVar("T", bound=type)
 _registry: Registry | None = None
 _pending: list[tuple[type, str]] = []  # (class, description) pairs that await a default registry
-_lock = threading.Lock()
+_lock = ProcessLocal(threading.Lock)
 
 
 def use_registry(registry: Registry) -> Registry:
@@ -21,17 +21,17 @@ def use_registry(registry: Registry) -> Registry:
         ServiceTaken: another process has registered one of the names. See `Registry.register` for other errors.
     """
     global _registry
-    with _lock:
+    with _lock.get():
         _registry = registry
     while True:
-        with _lock:
+        with _lock.get():
             if not _pending:
                 return registry
             cls, description = _pending.pop(0)
         try:
             registry.register(cls.__name__, cls, description)  # blocks, so don't hold the lock
         except BaseException:
-            with _lock:
+            with _lock.get():
                 _pending.insert(0, (cls, description))
             raise
 
@@ -39,7 +39,7 @@ def use_registry(registry: Registry) -> Registry:
 def default_registry() -> Registry:
     """Return the registry that `Distributed` uses. Creates one with default settings unless `use_registry` set one."""
     global _registry
-    with _lock:
+    with _lock.get():
         if _registry is not None:
             return _registry
         _registry = registry = Registry()
@@ -52,7 +52,7 @@ def distributable(cls: T) -> T:
     Registration is deferred until there is a default registry, so importing the module does not touch the network.
     """
     description = (cls.__doc__ or "").strip().partition("\n")[0][:200]
-    with _lock:
+    with _lock.get():
         registry = _registry
         if registry is None:
             _pending.append((cls, description))
@@ -71,11 +71,5 @@ class _Distributed:
         return f"<Distributed, by {_registry!r}>"
 
 
-def _reset_lock() -> None:
-    global _lock
-    _lock = threading.Lock()
-
-
 Distributed = _Distributed()
 """`Distributed.User` is short for `default_registry().find("User")`."""
-call_after_fork(_reset_lock)

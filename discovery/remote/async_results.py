@@ -10,7 +10,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from discovery.remote.deferred import Stream
-from election.runtime.forks import call_after_fork
+from discovery.remote.per_process import once_per_process
 
 __all__ = ["ASYNC_RESULT_TYPES", "AsyncRunner"]
 
@@ -50,7 +50,7 @@ class AsyncRunner:
 
     def _submit(self, coroutine: Coroutine[Any, Any, Any]) -> "_Task":
         app_loop = self._app_loop
-        return _Task(coroutine, app_loop if app_loop is not None and app_loop.is_running() else _get_shared_loop())
+        return _Task(coroutine, app_loop if app_loop is not None and app_loop.is_running() else _shared_loop())
 
 
 class _Task:
@@ -145,22 +145,8 @@ async def _close(generator: AsyncGenerator[Any]) -> None:
     await generator.aclose()
 
 
-_lock = threading.Lock()
-_shared_loop: asyncio.AbstractEventLoop | None = None
-
-
-def _get_shared_loop() -> asyncio.AbstractEventLoop:
-    global _shared_loop
-    with _lock:
-        if _shared_loop is None:
-            _shared_loop = asyncio.new_event_loop()
-            threading.Thread(target=_shared_loop.run_forever, name="served async methods", daemon=True).start()
-        return _shared_loop
-
-
-def _reset_after_fork() -> None:
-    global _lock, _shared_loop
-    _lock, _shared_loop = threading.Lock(), None
-
-
-call_after_fork(_reset_after_fork)
+@once_per_process
+def _shared_loop() -> asyncio.AbstractEventLoop:
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, name="served async methods", daemon=True).start()
+    return loop

@@ -1,13 +1,12 @@
 """The process-wide default client and server, used by `connect` and `serve`."""
 
-import threading
 from typing import Any
 
 from discovery.remote.address import Address
 from discovery.remote.client import Client
+from discovery.remote.per_process import once_per_process
 from discovery.remote.proxy import Proxy
 from discovery.remote.server import Server
-from election.runtime.forks import call_after_fork
 
 __all__ = ["connect", "default_client", "default_server", "serve"]
 
@@ -30,18 +29,10 @@ def connect(address: Address | str) -> Proxy:
     return default_client.proxy(address)
 
 
+@once_per_process
 def default_server() -> Server:
     """Return the server behind `serve`, which also serves objects that the default client passes by reference."""
-    global _default_server
-    with _lock:
-        if _default_server is None:
-            _default_server = Server(client=default_client)
-        return _default_server
-
-
-def _reset_after_fork() -> None:
-    global _default_server, _lock
-    _default_server, _lock = None, threading.Lock()
+    return Server(client=default_client)
 
 
 class _DefaultClient(Client):
@@ -51,8 +42,5 @@ class _DefaultClient(Client):
         return "default_client"
 
 
-_lock = threading.Lock()
-_default_server: Server | None = None
 default_client: Client = _DefaultClient(server=default_server)
 """The client behind `connect`. It has no TLS and no call timeout."""
-call_after_fork(_reset_after_fork)

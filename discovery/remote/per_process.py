@@ -1,0 +1,23 @@
+"""Process-wide objects that are created on first use."""
+
+import functools
+import threading
+from collections.abc import Callable
+from typing import TypeVar
+
+from election.runtime.forks import ProcessLocal
+
+T = TypeVar("T")
+
+
+def once_per_process(factory: Callable[[], T]) -> Callable[[], T]:
+    """Decorator: like `functools.cache`, but racing threads share one call, and a forked child calls again."""
+    state = ProcessLocal(lambda: (threading.Lock(), functools.cache(factory)))
+
+    @functools.wraps(factory)
+    def get() -> T:
+        lock, cached = state.get()
+        with lock:
+            return cached()
+
+    return get
