@@ -88,6 +88,13 @@ RENAMED = {
         "SimpleRenewer": "discovery.tuples.SimpleRenewer",
         "Template": "discovery.tuples.Template",
     },
+    "discovery.beacon": {
+        "ANSWERED": "discovery.beacon.QUERY_TIMEOUT_SECONDS",
+        "LIFETIME": "discovery.beacon.EXPIRY_SECONDS",
+        "MAX_SIZE": "discovery.beacon.MAX_PROPERTIES_BYTES",
+        "PERIOD": "discovery.beacon.HEARTBEAT_SECONDS",
+        "PERIODS": "discovery.beacon.EXPIRY_HEARTBEATS",
+    },
     "discovery.registration": {"Service": "discovery.rings.ServiceTuple"},
     "discovery.remote.answers": {"Later": "discovery.remote.deferred.Deferred"},
     "discovery.remote.awaiting": {

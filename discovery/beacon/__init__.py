@@ -17,8 +17,9 @@ import re
 import secrets
 import warnings
 from collections.abc import Callable, Mapping, Sequence
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
+from discovery._compat import RENAMED
 from discovery.addresses import configured_interfaces, is_ip_address
 from discovery.beacon.dnssd import local_hostname, service_type
 from discovery.beacon.engine import Engine, LocalAnnouncement
@@ -35,18 +36,14 @@ from discovery.beacon.timing import (
 from discovery.errors import BadAnnouncement, BadTime, MulticastUnavailable
 from election.durations import Duration, total_seconds
 from election.runtime.forks import fork_detector
+from election.runtime.lazy_imports import lazy_getattr
 from election.validation import check_number
 
 __all__ = [
-    "ANSWERED",
     "EXPIRY_HEARTBEATS",
     "EXPIRY_SECONDS",
     "HEARTBEAT_SECONDS",
-    "LIFETIME",
     "MAX_PROPERTIES_BYTES",
-    "MAX_SIZE",
-    "PERIOD",
-    "PERIODS",
     "QUERY_TIMEOUT_SECONDS",
     "Announcement",
     "Beacon",
@@ -58,9 +55,11 @@ __all__ = [
     "parse",
 ]
 
-# Earlier names of the constants.
-ANSWERED, LIFETIME, MAX_SIZE = QUERY_TIMEOUT_SECONDS, EXPIRY_SECONDS, MAX_PROPERTIES_BYTES
-PERIOD, PERIODS = HEARTBEAT_SECONDS, EXPIRY_HEARTBEATS
+if TYPE_CHECKING:
+    ANSWERED, LIFETIME, MAX_SIZE = QUERY_TIMEOUT_SECONDS, EXPIRY_SECONDS, MAX_PROPERTIES_BYTES
+    PERIOD, PERIODS = HEARTBEAT_SECONDS, EXPIRY_HEARTBEATS
+else:
+    __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])
 
 Properties = Mapping[str, str] | bytes
 """Properties as a mapping, or already encoded by `pack`."""

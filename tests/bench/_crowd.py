@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Iterator
 
-from discovery.beacon import PERIOD, new_name
+from discovery.beacon import HEARTBEAT_SECONDS, new_name
 from discovery.beacon.timing import next_heartbeat_seconds, reply_cooldown_seconds, reply_window_seconds
 from tests.support.packets import GROUP, announcement, packet, sender
 
@@ -34,9 +34,9 @@ class Machine:
 
 def run(machines: int, services: int) -> None:
     """Send heartbeats and reply to queries for all hosts until killed."""
-    total, pace = machines * services, PERIOD
+    total, pace = machines * services, HEARTBEAT_SECONDS
     for _ in range(100):
-        pace = next_heartbeat_seconds(pace, PERIOD, total)
+        pace = next_heartbeat_seconds(pace, HEARTBEAT_SECONDS, total)
     crowd = [Machine(services, pace) for _ in range(machines)]
     order = itertools.count()
     due = [(time.monotonic() + random.uniform(0, pace), next(order), "beat", machine) for machine in crowd]

@@ -45,7 +45,7 @@ LAYERS = {
         "signals": "",
         "addresses": "interfaces",
         "safe_regex": "errors",
-        "beacon": "errors addresses interfaces",
+        "beacon": "_compat errors addresses interfaces",
         "board": "errors beacon",
         "tuples": "errors",
         "remote": "_compat errors addresses safe_regex",

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from discovery import Beacon, Registry, RingServer
-from discovery.beacon import PERIOD, Change, Sighting
+from discovery.beacon import HEARTBEAT_SECONDS, Change, Sighting
 from tests.integration.discovery.test_registry import LOOPBACK, PROVIDER
 from tests.integration.politics.peers.test_peers import WORKER
 from tests.support.processes import python
@@ -35,7 +35,7 @@ def test_dead_provider_expires_and_split_store_is_reported(tmp_path: Path) -> No
         killed, watching = [], []
         ways: list[dict[str, Any]] = [{}, {"ring": f"127.0.0.1:{server.port}"}, {"store": stores[0]}]
         for way in ways:
-            killed.append(stack.enter_context(python(PROVIDER, app, "User", str(PERIOD), json.dumps(way))))
+            killed.append(stack.enter_context(python(PROVIDER, app, "User", str(HEARTBEAT_SECONDS), json.dumps(way))))
             watching.append(stack.enter_context(Registry(interfaces=LOOPBACK, **way)))
         for process, registry in zip(killed, watching, strict=True):
             registry.lookup(process.line("distributed://"), timeout=DEADLINE)
