@@ -203,7 +203,7 @@ class Finder:
         try:
             while losses != self._losses or not self.view.knows_server(server):
                 losses = self._losses
-                if not self._responds(address):
+                if not self._responds(address, (ConnectionLost,)):
                     self.lost(address)
                     for waiter, (waited, end) in list(self._pending.items()):
                         if waited == server and self._pending.pop(waiter, None) is not None:
@@ -216,11 +216,11 @@ class Finder:
         if losses != self._losses or not self.view.knows_server(server):  # a call may have started after the last check
             self._probe(server)
 
-    def _responds(self, address: Address, *failures: type[Exception]) -> bool:
-        """Call a nonexistent method, and return whether there is a response other than one of `failures`."""
+    def _responds(self, address: Address, failures: tuple[type[Exception], ...]) -> bool:
+        """Call a nonexistent method, and return False if that raises one of `failures`."""
         try:
             self.client.call(address, "-", within=self.probe_timeout)
-        except (ConnectionLost, *failures):
+        except failures:
             return False
         except Exception as exc:  # noqa: BLE001 - any other error proves liveness
             log.debug("%s is alive: %s", address.place, exc)
@@ -238,7 +238,7 @@ class Finder:
     def _is_alive(self, offer: Offer) -> bool:
         """Return whether the registry that made an offer is alive. A new one at the same address does not count."""
         lender = remote_address(offer.lender)
-        return lender is None or self._responds(lender, NoSuchObject)
+        return lender is None or self._responds(lender, (ConnectionLost, NoSuchObject))
 
 
 class ServiceProxy(Proxy):

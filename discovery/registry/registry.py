@@ -45,6 +45,7 @@ from discovery.registry.view import ServiceView
 from discovery.remote.auth import KeySetting
 from discovery.remote.proxy import validate_timeout
 from discovery.remote.security import TLS, Access
+from discovery.remote.server import Server
 from discovery.remote.threads import BlockingOperation
 from discovery.signals import SignalQueue
 from discovery.tuples.entry import Expiry
@@ -133,7 +134,7 @@ class Registry(ServiceConsumer):
             server=lambda: self._server,
             lost=lambda address: self._finder.lost(address),
         )
-        self._server = protection.server(
+        self._server: Server = protection.server(
             port=port, advertise=advertise, interfaces=interfaces, client=self._client, keep=keep
         )
         self._transport = transport = self._make_transport(store, ring, heartbeat)
