@@ -6,6 +6,7 @@ import functools
 from typing import TYPE_CHECKING, Any
 
 from discovery._compat import RENAMED
+from discovery.remote.encoding.models import is_model
 from election.runtime.lazy_imports import lazy_getattr
 
 __all__ = ["arguments_of", "construct", "fields_of", "has_fields", "is_named_tuple"]
@@ -13,7 +14,7 @@ __all__ = ["arguments_of", "construct", "fields_of", "has_fields", "is_named_tup
 
 def has_fields(cls: type) -> bool:
     """Return whether `cls` is a dataclass, a pydantic model or an attrs class."""
-    return dataclasses.is_dataclass(cls) or hasattr(cls, "model_construct") or hasattr(cls, "__attrs_attrs__")
+    return dataclasses.is_dataclass(cls) or is_model(cls) or hasattr(cls, "__attrs_attrs__")
 
 
 def is_named_tuple(cls: type) -> bool:
@@ -28,9 +29,7 @@ def arguments_of(cls: Any) -> dict[str, str]:
         return {item.name: item.name for item in dataclasses.fields(cls) if item.init}
     if hasattr(cls, "__attrs_attrs__"):
         return {item.alias: item.name for item in cls.__attrs_attrs__ if item.init}
-    return {
-        name: name for name in (cls.model_fields if hasattr(cls, "model_construct") else getattr(cls, "_fields", ()))
-    }
+    return {name: name for name in (cls.model_fields if is_model(cls) else getattr(cls, "_fields", ()))}
 
 
 def fields_of(value: Any) -> dict[str, Any]:
@@ -38,16 +37,15 @@ def fields_of(value: Any) -> dict[str, Any]:
     value_type: type = type(value)
     if isinstance(value, enum.Enum):
         return {"value": value.value}
-    if hasattr(value_type, "model_construct"):
-        return {name: item for name, item in vars(value).items() if name in arguments_of(value_type)} | (
-            value.model_extra or {}
-        )
+    if is_model(value_type):
+        declared = {name: item for name, item in vars(value).items() if name in arguments_of(value_type)}
+        return declared | (value.model_extra or {})
     return {argument: getattr(value, name) for argument, name in arguments_of(value_type).items()}
 
 
 def construct(cls: type, fields: dict[str, Any]) -> Any:
     """Construct an instance from its fields. pydantic models validate them."""
-    if hasattr(cls, "model_construct"):
+    if is_model(cls):
         aliases = {name: field.validation_alias for name, field in cls.model_fields.items()}  # type: ignore[attr-defined]
         fields = {_first_alias(aliases.get(name)) or name: value for name, value in fields.items()}
     return cls(**fields)
