@@ -3,7 +3,6 @@
 import functools
 import logging
 import math
-import os
 import queue
 import random
 import signal
@@ -12,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar
 
 from election.clock import Clock, SystemClock
+from election.runtime.forks import ProcessLocal
 from politics._compat.subclasses import calls_super
 from politics._compat.tables import PICKLED_AS
 from politics.runtime.child_processes import child_pids
@@ -43,8 +43,8 @@ S = TypeVar("S")
 RunFactory = Callable[[Callable[[], None]], Run]
 """Starts a run that calls the argument when it finishes."""
 
-_starting = dict[tuple[int, int], object]()
-"""The workers that are being started, by pid (a fork copies this dict) and `id`."""
+_starting = ProcessLocal(dict[int, object])
+"""The workers that are being started, by `id`."""
 
 
 def reject_concurrent_start(start: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
@@ -55,13 +55,13 @@ def reject_concurrent_start(start: Callable[Concatenate[S, P], R]) -> Callable[C
 
     @functools.wraps(start)
     def guarded(worker: S, /, *args: P.args, **options: P.kwargs) -> R:
-        key, claim = (os.getpid(), id(worker)), object()
-        if _starting.setdefault(key, claim) is not claim:
+        starting, claim = _starting.get(), object()
+        if starting.setdefault(id(worker), claim) is not claim:
             raise RuntimeError(f"{worker!r} is already running: another thread is starting it")
         try:
             return start(worker, *args, **options)
         finally:
-            del _starting[key]
+            del starting[id(worker)]
 
     return guarded
 

@@ -26,6 +26,7 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from election.clock import SystemClock
+from election.runtime.forks import ProcessLocal
 from election.runtime.greenlets import join_thread
 from election.runtime.overrides import FakeMachine, current_fake_machine
 from politics.runtime.protocols import TermT, WorkTerm
@@ -154,22 +155,28 @@ class _ScopedExecutor(ThreadPoolExecutor):
         return super().submit(call, *args, **options)
 
 
-_loops_lock = threading.Lock()
-_loops = list["SharedLoop"]()
-"""Holds the process's event loop, if there is one."""
+class _LoopHolder:
+    """The process's event loop, if there is one, and the lock that guards it and its `users`."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.loop: SharedLoop | None = None
+
+
+_holder = ProcessLocal(_LoopHolder)
 
 
 def event_loop_for(run: Run) -> "SharedLoop":
     """Return the run's event loop, creating it on first use."""
-    with _loops_lock:
+    holder = _holder.get()
+    with holder.lock:
         if not isinstance(run.loop, SharedLoop):
-            test = current_fake_machine() if run.rehearsed else None
-            if not test and _loops and not _loops[0].thread.is_alive():  # this is a forked child
-                _loops.clear()
-            # Under `politics.testing`, each worker simulates a separate process.
-            run.loop = _loops[0] if _loops and not test else SharedLoop(test)
-            if not test:
-                _loops[:] = [run.loop]
+            if run.rehearsed and (test := current_fake_machine()):
+                run.loop = SharedLoop(test)  # under `politics.testing`, each worker simulates a separate process
+            elif holder.loop and holder.loop.thread.is_alive():
+                run.loop = holder.loop
+            else:
+                run.loop = holder.loop = SharedLoop(None)
             run.loop.users.add(run)
         return run.loop
 
@@ -216,11 +223,12 @@ class SharedLoop:
 
     def leave(self, run: Run) -> None:
         """Cancel a run's jobs. After the last run, cancel all tasks, close async generators and stop the loop."""
-        with _loops_lock:
+        holder = _holder.get()
+        with holder.lock:
             self.users.discard(run)
             self._closing = not self.users
-            if self._closing and self in _loops:
-                _loops.clear()
+            if self._closing and holder.loop is self:
+                holder.loop = None
         with contextlib.suppress(RuntimeError):  # the loop is already closed
             self._loop.call_soon_threadsafe(self._cancel, run)
 
