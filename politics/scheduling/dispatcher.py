@@ -297,8 +297,8 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         assert watch.assignment is not None
         try:
             with self._holding(lease):
-                with self._running_job(lease):
-                    served = watch.recorder.record(watch.executor.serve, lease, watch.assignment)
+                with self._running_job(lease), watch.recorder.recording(watch.assignment):
+                    served = watch.executor.serve(lease, watch.assignment)
                 if watch.assignment.run:
                     watch.preference.count_run(watch.executor.failures)
                 watch.preference.end_term(lease, again=served)

@@ -317,7 +317,7 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
     def _serve(self, watch: ShardWatch, lead: LeaseTerm) -> None:
         """Run a shard's job while it is owned, then release its lease."""
         shard = watch.shard
-        term = Term(lead, _assignment(shard, watch.takeover))
+        term = Term(lead, Assignment(shard, f"shard {shard}", takeover=watch.takeover))
         try:
             with self._holding(lead):
                 error = self._call_hook(self._worker.on_assigned, shard, term)
@@ -371,13 +371,7 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
                 seconds = self._clock.now() - started_at
                 failures = 1 if seconds > MAX_RETRY_SECONDS else failures + 1
                 pause = backoff(failures, self._rng(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
-                event = Event(
-                    EventKind.SLOT_FAILED,
-                    shard_lease_name(self.group, shard),
-                    term.fence,
-                    seconds=seconds,
-                    reason=repr(exc),
-                )
+                event = Event(EventKind.SLOT_FAILED, term.name, term.fence, seconds=seconds, reason=repr(exc))
                 then = "handing it over" if term.lost.is_set() else f"restarting in {pause:.1f} s"
                 text = "%s: shard %d failed; %s"
                 log.exception(text, self.group, shard, then, extra=emit_event(self._on_event, event))
@@ -393,18 +387,3 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
             log.exception("%s: %s failed for shard %s", self.group, name, arguments[0])
             return f"{name} raised {type(exc).__name__}"
         return ""
-
-
-def _assignment(shard: int, takeover: bool) -> Assignment:
-    return Assignment(
-        number=shard,
-        label=f"shard {shard}",
-        event_fields={},
-        note={},
-        needs_write=True,
-        run=True,
-        takeover=takeover,
-        tick=None,
-        skipped=(),
-        state=shard,
-    )

@@ -60,7 +60,7 @@ class ItemAssignment(NamedTuple):
 
 
 class ReturnedItem(NamedTuple):
-    """An unfinished item. `reason` is empty if it never started, and appears in events, so its wording is stable."""
+    """An unfinished item. `reason` is a message for logs and events, and is empty if the item never started."""
 
     number: int
     reason: str
@@ -124,7 +124,7 @@ class AssignmentTable:
         """The items in doubt. True if a consumer reported the item as done without claiming it."""
         self._claim_deadline = now + timeout
         for number in progress.free:
-            self._return_item(number, "an earlier leader has ended with it", Availability(now))
+            self._return_item(number, "a previous leader left it unfinished", Availability(now))
 
     @property
     def complete(self) -> bool:
@@ -182,7 +182,7 @@ class AssignmentTable:
                 session.fences[number] = fence
         if previous:
             for number in previous.fences.keys() - session.fences.keys():
-                self._return_item(number, f"{worker} does not know of it", Availability(now))
+                self._return_item(number, f"{worker} reconnected without claiming it", Availability(now))
         return list(session.fences)
 
     def renew(self, consumer: str, now: float) -> bool:
@@ -276,7 +276,9 @@ class AssignmentTable:
             if self._in_doubt.pop(number):
                 self._finish(number)
             else:
-                self._return_item(number, "an earlier leader dealt it, and nobody has claimed it", Availability(now))
+                self._return_item(
+                    number, "a previous leader assigned it, and no worker has claimed it", Availability(now)
+                )
 
     def due(self, now: float) -> float:
         """Return the next time at which an item may become assignable."""

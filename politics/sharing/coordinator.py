@@ -8,7 +8,6 @@ its consumer and the leader both died just after it finished.
 from __future__ import annotations
 
 import contextlib
-import logging
 import math
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -21,8 +20,6 @@ from election.term import LeaseTerm
 from politics.peers.peer import normalize_hostname
 from politics.sharing.assignment_table import AssignmentTable, ItemAssignment, ItemOutcome, ReturnedItem, Session
 from politics.sharing.progress import WINDOW_ITEMS
-
-log = logging.getLogger("politics")
 
 FinishedItems = Sequence[tuple[int, int, str, str | None]]
 """The number, fencing token, `ItemOutcome` and result of each finished item."""

@@ -58,6 +58,8 @@ class SharedRun(TokenRun):
         agenda: decides which iteration or tick is due.
         remembers: `Register.remembers` of the lease's store.
         store: the store's URL.
+        limit: the time limit of each bucket in seconds, or None. A round has none.
+        dependencies: as for `TokenRun`.
     """
 
     network: Callable[[Endpoint, Clock, LeasePolicy], Network] = Network
@@ -71,12 +73,13 @@ class SharedRun(TokenRun):
         *,
         remembers: Callable[[float], bool],
         store: str,
-        **means: Any,
+        limit: float | None,
+        **dependencies: Any,
     ) -> None:
-        policy, self._endpoint = worker.policy, Endpoint()
-        self._network = self.network(self._endpoint, means["clock"], policy)
+        policy, clock, self._endpoint = worker.policy, dependencies["clock"], Endpoint()
+        self._network = self.network(self._endpoint, clock, policy)
         self._network.toward = store_hosts(store)
-        self._consumer = Consumer(worker.group, self._connect, policy, means["clock"], means["rng"])
+        self._consumer = Consumer(worker.group, self._connect, policy, clock, dependencies["rng"])
         self._items = ItemAgenda(
             agenda,
             worker.buckets,
@@ -85,10 +88,9 @@ class SharedRun(TokenRun):
             remembers=lambda: remembers(policy.distrusted(policy.ttl) + session_timeout_seconds(policy)),
             on_leader=self._follow_leader,
         )
-        self._buckets, self._mismatch_log = worker.buckets, LogThrottle(log, means["clock"])
+        self._buckets, self._mismatch_log = worker.buckets, LogThrottle(log, clock)
         self._fence = 0
-        limit = means.pop("limit")  # applies to each bucket, not to the round
-        super().__init__(worker, self._coordinate, self._items, **means)
+        super().__init__(worker, self._coordinate, self._items, **dependencies)
         self._bucket_worker = worker
         retry = worker.on_error == "retry"
         self._bucket_executor = WorkExecutor(
@@ -246,8 +248,7 @@ class SharedRun(TokenRun):
         slot = {"tick": format_instant(number)} if tick else {"slot": number}
         label = f"bucket {bucket} of " + (f"tick {slot['tick']}" if tick else f"iteration {number}")
         fields = {**slot, "bucket": bucket}
-        takeover = item.assignment.takeover
-        return Term(item, Assignment(number, label, fields, {}, False, True, takeover, tick, (), item))
+        return Term(item, Assignment(number, label, fields, takeover=item.assignment.takeover, tick=tick))
 
     def _connect(self, info: CoordinatorInfo) -> Connection:
         if info.address.rpartition("/")[2] != self._network.address.rpartition("/")[2]:  # ours may have moved

@@ -7,7 +7,7 @@ in `slots.py`. `SlotAgenda` implements `iteration_length`, and `cron.agenda.Tick
 import calendar
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Protocol
 
@@ -64,14 +64,14 @@ class Assignment:
 
     number: int
     label: str
-    event_fields: Mapping[str, Any]
-    note: Note
-    needs_write: bool
-    run: bool
-    takeover: bool
-    tick: datetime | None
-    skipped: tuple[SkippedWork, ...]
-    state: Any
+    event_fields: Mapping[str, Any] = field(default_factory=dict)
+    note: Note = field(default_factory=dict)
+    needs_write: bool = True
+    run: bool = True
+    takeover: bool = False
+    tick: datetime | None = None
+    skipped: tuple[SkippedWork, ...] = ()
+    state: Any = None
     attempt: int = 1
     retry_pending: bool = False
 
@@ -231,10 +231,8 @@ def _slot_assignment(turn: Turn, dropped: tuple[SkippedWork, ...] = (), *, pause
         label=f"iteration {number}",
         event_fields={"slot": number},
         note=turn.slot.note,
-        needs_write=True,
         run=turn.run,
         takeover=turn.takeover,
-        tick=None,
         skipped=tuple(skipped),
         state=turn.slot,
         attempt=turn.slot.attempts.number,

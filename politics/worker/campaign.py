@@ -234,7 +234,7 @@ class TokenRun(LeaseRun):
         assignment, elected_at = self._assignment, self._clock.now()
         assert assignment is not None
         term = Term(lease, assignment)
-        with self._holding(lease):
+        with self._holding(lease):  # releases the lease on exit
             self._announce(lease)
             self._log_elected(term)
             self._executor.hook_error = self._call_hook(self._worker.on_elected, term)
@@ -267,8 +267,8 @@ class TokenRun(LeaseRun):
 
     def _run_iteration(self, lease: LeaseTerm, assignment: Assignment) -> bool:
         """Serve one assignment. Return False if leadership ended first, or it is left to the next leader."""
-        with self._running_job(lease):
-            served = self._recorder.record(self._executor.serve, lease, assignment)
+        with self._running_job(lease), self._recorder.recording(assignment):
+            served = self._executor.serve(lease, assignment)
         if assignment.run:
             self._preference.count_run(self._failures())
         return served

@@ -25,6 +25,7 @@ from politics.worker.agenda import (
 from politics.worker.attempts import implies_crash
 from politics.worker.cron import ticks
 from politics.worker.cron.schedule import to_datetime
+from politics.worker.cron.state import SKIP_REASONS
 from politics.worker.slots import may_be_lost
 from politics.worker.triggers import read_tick_trigger
 
@@ -34,15 +35,15 @@ CLOCK_CHECK_SECONDS = 1.0
 """How often an idle leader checks for a changed wall clock and for operator commands."""
 
 SKIP_MESSAGES = {
-    "interrupted": "it was interrupted and will not be rerun",
-    "doubt": "the store lost its record, and the previous leader may have started it",
-    "overrun": "the previous tick was still running",
-    "deadline": "the deadline has passed",
-    "missed": 'missed (catch_up="skip")',
-    "later": 'missed (catch_up="latest")',
-    "many": f'missed (catch_up="all" runs only the last {ticks.MAX_CATCH_UP_TICKS})',
+    SKIP_REASONS["interrupted"]: "it was interrupted and will not be rerun",
+    SKIP_REASONS["doubt"]: "the store lost its record, and the previous leader may have started it",
+    SKIP_REASONS["overrun"]: "the previous tick was still running",
+    SKIP_REASONS["deadline"]: "the deadline has passed",
+    SKIP_REASONS["missed"]: 'missed (catch_up="skip")',
+    SKIP_REASONS["later"]: 'missed (catch_up="latest")',
+    SKIP_REASONS["many"]: f'missed (catch_up="all" runs only the last {ticks.MAX_CATCH_UP_TICKS})',
 }
-"""How logs explain a skip. Events carry `ticks.SKIP_REASONS` instead, which are part of the API."""
+"""An event's `reason` -> how the log and the run history explain the skip."""
 
 
 class TickAgenda:
@@ -235,10 +236,10 @@ def _tick_assignment(turn: ticks.TickTurn, dropped: tuple[SkippedWork, ...] = ()
 
 
 def _skipped_work(skip: ticks.Skip) -> SkippedWork:
-    last, reason = format_instant(skip.last), ticks.SKIP_REASONS[skip.reason]
+    last, reason = format_instant(skip.last), SKIP_REASONS[skip.reason]
     fields = {"tick": last, "takeover": skip.again or None}
     if skip.reason == "crashed":
         return SkippedWork.crashed(f"tick {last}", fields, reason)
     which = f"tick {last}" if skip.count == 1 else f"{'many' if skip.count is None else skip.count} ticks up to {last}"
-    explanation = SKIP_MESSAGES.get(skip.reason, reason)
+    explanation = SKIP_MESSAGES.get(reason, reason)
     return SkippedWork(f"skipping {which}: {explanation}", {**fields, "count": skip.count, "reason": reason})

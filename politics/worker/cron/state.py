@@ -22,7 +22,8 @@ SKIP_REASONS = {
     "later": "a later one is run in its place",
     "many": "a hundred later ones are made up for, and no more",
 }
-"""Why a tick is skipped: the code in the metadata -> the `reason` of its event. Both are API."""
+"""Why a tick is skipped: the code in the metadata -> the `reason` of its event. Applications can tell skips apart only
+by these strings, so they must not change. People read `agenda.SKIP_MESSAGES` instead."""
 MAX_SKIP_ENTRIES = 4
 """The maximum number of skip entries in the metadata, which must fit in a 1 KB record."""
 MAX_SKIPS_READ = 6

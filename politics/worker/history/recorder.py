@@ -1,18 +1,20 @@
 """`RunRecorder`: turns the events of one worker or job into entries of its run history."""
 
+import contextlib
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Iterator
 from datetime import datetime
 from typing import Any
 
-from election import Event, LeaseTerm
+from election import Event
 from election.clock import wall_ms
 from election.events import EventKind, OnEvent
 from election.record import MAX_HOST_LENGTH, Record, State
 from election.rules import View, is_own_takeover
 from politics.runtime.time_limits import TIME_LIMIT_EXCEEDED
 from politics.worker.agenda import Assignment
+from politics.worker.cron.agenda import SKIP_MESSAGES
 from politics.worker.cron.schedule import to_datetime
 from politics.worker.history.crashes import shows_unfinished_run
 from politics.worker.history.runs import DONE, FAILED, INTERRUPTED, SKIPPED, RunRecord, to_unix_ms
@@ -46,8 +48,9 @@ class RunRecorder:
         if not is_own_takeover(view, me):
             self._predecessor = view.record if view.record and view.record.holder != me else None
 
-    def record(self, serve: Callable[[LeaseTerm, Assignment], bool], lease: LeaseTerm, assignment: Assignment) -> bool:
-        """Call `serve(lease, assignment)` and return its result. Its run and its skips are then written together."""
+    @contextlib.contextmanager
+    def recording(self, assignment: Assignment) -> Iterator[None]:
+        """Collect the run and the skips of the assignment that the block serves, and write them together afterwards."""
         self._attempt = assignment.attempt
         predecessor, self._predecessor = self._predecessor, None
         if predecessor and shows_unfinished_run(predecessor):
@@ -55,7 +58,7 @@ class RunRecorder:
             if predecessor.state is State.HELD:  # a crash: write it now, because the rerun may crash too
                 self._flush()
         try:
-            return serve(lease, assignment)
+            yield
         finally:
             self._flush()
 
@@ -80,7 +83,8 @@ class RunRecorder:
         # Without `seconds`, this is a skip, or a failure that reports an iteration given up after too many crashes.
         if event.kind is EventKind.SLOTS_SKIPPED:
             fields |= {"count": event.count} | ({"iteration": event.slot - 1} if event.slot else {})
-        return local_run(wall_ms(), 0.0, SKIPPED, error=event.reason or "it was missed", **fields)
+        reason = event.reason or "it was missed"
+        return local_run(wall_ms(), 0.0, SKIPPED, error=SKIP_MESSAGES.get(reason, reason), **fields)
 
     def _add(self, entry: Entry) -> None:
         self._writer.add(self._name, entry)

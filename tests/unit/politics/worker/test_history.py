@@ -83,6 +83,15 @@ def test_schedulers_name_gives_the_runs_of_all_its_jobs(fake):
     assert run_history("sho", store=STORE) == []
 
 
+def test_skipped_tick_is_explained_as_in_the_log(fake, caplog):
+    jobs = Scheduler("shop", store=STORE)
+    jobs.cron("1,2 0 * * *", name="slow")(lambda _term: fake.clock.advance(90))
+    fake.two_workers(jobs)
+    fake.clock.advance(200)
+    (skipped,) = [run for run in run_history("shop/slow", store=STORE) if run.outcome == "skipped"]
+    assert skipped.error in caplog.text
+
+
 def test_unlimited_retries_are_not_mistaken_for_crashes(fake):
     class Flaky(TokenWorker):
         group, iteration_length, on_error = "flaky", 600, "retry"
