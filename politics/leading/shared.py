@@ -80,7 +80,6 @@ class Shared(Generic[T]):
         check_plain_callables(repr(name), [("server", server)])
         self._factory, self._name = server, name
         self._leader_loop = LeaderLoop(name, self._serve_term, grace=grace, plan=self._plan, ended=self._end, **options)
-        self._finished: Callable[[], None] = lambda: None
         self._server = LeaseServer(self._leader_loop.policy)
         self._endpoint = SharedEndpoint(self._server.id)
         self._calls = SharedClient(name, self._server.client, self._leader_loop.policy)
@@ -94,14 +93,8 @@ class Shared(Generic[T]):
         Raises:
             BadStoreURL, StoreUnusable: the store has a permanent error.
         """
-
-        def begin(finished: Callable[[], None]) -> LeaderLoop:
-            self._finished = finished
-            self._begin()
-            return self._leader_loop
-
         try:
-            process([begin])
+            process([self._begin])
         finally:
             self._server.close()
 
@@ -129,10 +122,10 @@ class Shared(Generic[T]):
         if kind is None and self._leader_loop.failure:
             raise self._leader_loop.failure
 
-    def _begin(self) -> None:
+    def _begin(self, finished: Callable[[], None] = lambda: None) -> LeaderLoop:
         if self._factory:
             self._server.serve(self._endpoint)
-        self._leader_loop.begin()
+        return self._leader_loop.begin(finished)
 
     # Campaign thread.
 
@@ -179,9 +172,8 @@ class Shared(Generic[T]):
             self._follow(self._server.address, term.fence)
             log.info("%s: served here", self._name)
             while not term.lost.wait(term.policy.renew_every):
-                self._follow(
-                    self._server.address, term.fence
-                )  # this host's address may change, and local calls use it too
+                # This host's address may change, and local calls use it too.
+                self._follow(self._server.address, term.fence)
         finally:
             serving.close(self._leader_loop.grace)
             self._endpoint.serving = None
@@ -199,4 +191,3 @@ class Shared(Generic[T]):
 
     def _end(self) -> None:
         self._calls.close(self._leader_loop.failure or RequestCanceled(f"{self._name}: this process is stopping"))
-        self._finished()

@@ -5,6 +5,7 @@ with a context manager, a failed `start` leaves nothing to stop. After a failed 
 so it is never started again.
 """
 
+import functools
 import logging
 import threading
 from collections.abc import Callable
@@ -71,9 +72,8 @@ class WhileLeading:
         self._grace, self._limit = total_seconds(grace), total_seconds(time_limit)
         self._leader_loop = self._new_leader_loop()
 
-    def _new_leader_loop(self, ended: Callable[[], None] | None = None) -> LeaderLoop:
-        limit, options = self._limit, self._options
-        return LeaderLoop(self._name, self._run_service, grace=self._grace, ended=ended, time_limit=limit, **options)
+    def _new_leader_loop(self) -> LeaderLoop:
+        return LeaderLoop(self._name, self._run_service, grace=self._grace, time_limit=self._limit, **self._options)
 
     @property
     def leads(self) -> bool:
@@ -92,7 +92,7 @@ class WhileLeading:
             SystemExit: `stop` failed (status 1) or did not return within `grace` (status 124).
         """
         check_not_in_event_loop("process()")
-        process([self._begin])
+        process([functools.partial(self._begin, foreground=True)])
 
     def start(self) -> None:
         """Campaign in the background. It is stopped automatically at interpreter exit.
@@ -100,16 +100,15 @@ class WhileLeading:
         Raises:
             RuntimeError: it is already running.
         """
-        self._begin(None)
+        self._begin(lambda: None)
 
     @reject_concurrent_start
-    def _begin(self, ended: Callable[[], None] | None) -> LeaderLoop:
+    def _begin(self, finished: Callable[[], None], foreground: bool = False) -> LeaderLoop:
         if self._leader_loop.alive:
             raise RuntimeError(f"{self._name!r} is already running")
-        self._leader_loop = self._new_leader_loop(ended)
-        self._leader_loop.foreground = ended is not None
-        self._leader_loop.begin()
-        return self._leader_loop
+        self._leader_loop = self._new_leader_loop()
+        self._leader_loop.foreground = foreground
+        return self._leader_loop.begin(finished)
 
     def stop(self) -> None:
         """Stop the service and release the lease, waiting up to `grace` seconds. Does nothing if not running."""

@@ -3,6 +3,7 @@
 import contextlib
 import http.server
 import logging
+import subprocess
 import sys
 import threading
 from collections.abc import Callable
@@ -280,3 +281,12 @@ async def coroutine() -> None:
 def test_background_failure_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     with leading(Service(), store="sqlite:////dev/null/leases.db"):
         until(lambda: "scheduler: stopped campaigning" in caplog.text and "/dev/null" in caplog.text)
+
+
+def test_process_exits_124_when_stop_hangs_after_the_time_limit() -> None:
+    program = """
+import threading
+from politics import run_while_leading
+run_while_leading("stuck", lambda: None, threading.Event().wait, grace=0.1, time_limit=0.1, store="memory://")
+"""
+    assert subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=DEADLINE).returncode == 124
