@@ -128,30 +128,13 @@ def open_register(url: str) -> Register:
         options = dict(parse_qsl(parts.query, strict_parsing=True)) if parts.query else {}
     except (ValueError, TypeError, AttributeError) as exc:
         raise _invalid_url(url, exc) from None
-    module = ADAPTERS.get(parts.scheme, "")
+    if parts.scheme not in ADAPTERS:
+        raise _invalid_url(url, ValueError(_describe_unknown_scheme(url, parts.scheme)))
+    if parts.scheme == "redis+unix":
+        warn_about_placeholders(url)
+    module = ADAPTERS[parts.scheme]
     try:
-        if not module:
-            if not strip_quotes(url).strip():
-                raise ValueError("it is empty. Check for an unset variable")
-            if "://" not in url and re.search(r"[/\\]", url):
-                raise ValueError(f"for a file, use sqlite:///{url}")
-            if "://" not in url and re.search(r":\d", url):
-                raise ValueError(f"for memcached servers, use memcached://{url}")
-            raise ValueError(f"unsupported scheme {parts.scheme}://" if parts.scheme else "the scheme is missing")
-        if parts.scheme == "redis+unix":
-            warn_about_placeholders(url)
-        with no_fork:  # imported lazily, so that only this store's driver has to be installed
-            adapter = importlib.import_module(f"election.stores.{module}")
-        # Parse the query again: `options` drops an empty `prefix=`, which must not select the unprefixed leases.
-        fields = parts.query.split("&")
-        prefixes = [field for field in fields if field.startswith("prefix=")]
-        options.pop("prefix", None)
-        query = "&".join(field for field in fields if field not in prefixes)
-        register: Register = adapter.connect(parts._replace(query=query), options)
-        if prefixes:
-            register = PrefixedRegister(register, prefixes[-1].removeprefix("prefix="))
-        if options:
-            raise ValueError(f"unknown option {', '.join(options)}")
+        register = _connect(module, parts, options)
     except ValueError as exc:
         raise _invalid_url(url, exc) from None
     except ImportError as exc:
@@ -163,11 +146,44 @@ def open_register(url: str) -> Register:
             f"ignoring the path {path} in {redacted(url)!r}: all clients of a memcached share the same groups. "
             "To separate environments, use ?prefix=NAME"
         )
+    _remember_url(register, url)
+    return register
+
+
+def _describe_unknown_scheme(url: str, scheme: str) -> str:
+    """Return what is wrong with a URL that selects no adapter, and what the user probably meant."""
+    if not strip_quotes(url).strip():
+        return "it is empty. Check for an unset variable"
+    if "://" not in url and re.search(r"[/\\]", url):
+        return f"for a file, use sqlite:///{url}"
+    if "://" not in url and re.search(r":\d", url):
+        return f"for memcached servers, use memcached://{url}"
+    return f"unsupported scheme {scheme}://" if scheme else "the scheme is missing"
+
+
+def _connect(module: str, parts: SplitResult, options: dict[str, str]) -> Register:
+    """Return the adapter's register, with `?prefix=` applied. Raises ValueError, or ImportError without its driver."""
+    with no_fork:  # imported lazily, so that only this store's driver has to be installed
+        adapter = importlib.import_module(f"election.stores.{module}")
+    # Parse the query again: `options` drops an empty `prefix=`, which must not select the unprefixed leases.
+    fields = parts.query.split("&")
+    prefixes = [field for field in fields if field.startswith("prefix=")]
+    options.pop("prefix", None)
+    query = "&".join(field for field in fields if field not in prefixes)
+    register: Register = adapter.connect(parts._replace(query=query), options)
+    if prefixes:
+        register = PrefixedRegister(register, prefixes[-1].removeprefix("prefix="))
+    if options:
+        raise ValueError(f"unknown option {', '.join(options)}")
+    return register
+
+
+def _remember_url(register: Register, url: str) -> None:
+    """Record the URL of a register and of each of its servers, for messages and for pickling."""
     for index, part in [*enumerate(getattr(register, "servers", ())), (None, register)]:
         _urls[id(part)] = url, index
         finalize(part, _urls.pop, id(part), None).atexit = False
         copyreg.pickle(type(part), _reduce_to_url)
-    return register
 
 
 def _split(url: str) -> SplitResult:
