@@ -33,17 +33,27 @@ class ProcessLocal(Generic[T]):
         self._connection = ProcessLocal(connect)
         self._connection.get().send(request)
 
-    The factory runs immediately, and again on the first `get()` in a forked child. The child keeps a reference to the
-    inherited value, so that no finalizer closes a connection that the parent is still using.
+    The factory runs immediately, and again on the first `get()` in a forked child.
+
+    Args:
+        factory: builds the value.
+        keep_inherited: whether a child keeps a reference to the inherited value, so that no finalizer closes a
+            connection that the parent is still using. Pass False if the finalizer only closes this process's
+            descriptor: the value is then dropped right after the fork (see `call_after_fork`).
     """
 
-    def __init__(self, factory: Callable[[], T]) -> None:
+    def __init__(self, factory: Callable[[], T], *, keep_inherited: bool = True) -> None:
         self._factory = factory
         self._values = {_current_generation(): factory()}
+        if not keep_inherited:
+            call_after_fork(self._drop_inherited)
+
+    def _drop_inherited(self) -> None:
+        self._values.pop(_generation - 1, None)
 
     def get(self) -> T:
         """Return the value for this process, building it if necessary."""
-        generation = _current_generation()
+        generation = _current_generation() if "uwsgi" in sys.modules else _generation  # inlined for lease renewal
         try:
             return self._values[generation]
         except KeyError:  # setdefault is atomic, so threads that race here get the same value
@@ -56,6 +66,8 @@ class ProcessLocal(Generic[T]):
 
 def fork_detector() -> Callable[[], bool]:
     """Return a function that returns False in this process, and True in any process forked from it.
+
+    Use it for objects that belong to the parent and do nothing in a child. To rebuild state, use `ProcessLocal`.
 
     The check compares a counter that an `os.register_at_fork` hook increments. Fork hooks registered before this module
     was imported run earlier than that, and must not use a detector.

@@ -2,7 +2,6 @@
 
 import abc
 import ssl
-import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, Protocol, TypeVar
@@ -10,7 +9,8 @@ from urllib.parse import SplitResult, unquote
 
 from election.errors import StoreUnavailable
 from election.register import BatchRegister
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal
+from election.stores.connection_holder import ConnectionHolder
 from election.stores.notifications import CellWatch, HintListener, HintStream
 from election.stores.urls import address, pop_timeout, pop_tls_files
 
@@ -68,12 +68,8 @@ class EnsembleRegister(BatchRegister, Generic[C]):
         self._endpoint_index = 0
         self._highest_seen: dict[str, float] = {}
         self._listener = HintListener(self._stream)
-        self._init_process_state()
-
-    def _init_process_state(self) -> None:
-        self._forked = fork_detector()
-        self._lock = threading.Lock()
-        self._connection: C | None = None
+        # Both client libraries detect a closed connection themselves.
+        self._holder = ProcessLocal(lambda: ConnectionHolder[C](readable=lambda _: False))
 
     @abc.abstractmethod
     def _new_connection(self, host: str, port: int) -> C:
@@ -106,15 +102,10 @@ class EnsembleRegister(BatchRegister, Generic[C]):
                 permanent = permanent and exc.permanent
                 if not remaining:  # permanent only if it is permanent on every server
                     raise StoreUnavailable(str(exc), permanent=permanent) from exc
-            else:  # assigned last, so that Ctrl-C cannot leave a closed connection in `_connection`
-                self._connection = connection
+            else:  # assigned last, so that Ctrl-C cannot leave a closed connection in the holder
+                self._holder.get().connection = connection
                 return connection
         raise AssertionError("no endpoints")
-
-    def _disconnect(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.close()
 
     def generation(self, version: Any) -> str:
         """Return the generation's random name."""
@@ -122,13 +113,10 @@ class EnsembleRegister(BatchRegister, Generic[C]):
 
     def watch(self, name: str, news: Callable[[], object]) -> CellWatch:
         """Call `news` when the cell changes."""
-        if self._forked():
-            self._init_process_state()  # before starting the listener thread, which shares this state
         return self._listener.watch(name, news)
 
     def close(self) -> None:
         """Close the connections, if this process opened them."""
         self._listener.close()
-        if not self._forked():
-            with self._lock:
-                self._disconnect()
+        if holder := self._holder.peek():
+            holder.close()

@@ -8,7 +8,13 @@ from collections.abc import Callable, Iterable, Sequence
 from urllib.parse import SplitResult
 
 from election.register import Cell, FullRegister, lease_names
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal
+
+
+class _ProcessState:
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.watches: dict[str, list[MemoryHints]] = {}
 
 
 class MemoryRegister(FullRegister):
@@ -17,8 +23,7 @@ class MemoryRegister(FullRegister):
     def __init__(self) -> None:
         self._cells: dict[str, Cell] = {}
         self._versions = itertools.count(1)
-        self._watches: dict[str, list[MemoryHints]] = {}
-        self._lock, self._forked = threading.Lock(), fork_detector()
+        self._process = ProcessLocal(_ProcessState)
         self._identity = uuid.uuid4().hex
 
     def identity(self) -> str:
@@ -35,22 +40,21 @@ class MemoryRegister(FullRegister):
 
     def swap(self, name: str, data: bytes, expected: int | None) -> int | None:
         """Compare and swap under a lock."""
-        self._reset_after_fork()
-        with self._lock:
+        local = self._process.get()
+        with local.lock:
             cell = self._cells.get(name)
             if expected != (cell.version if cell else None):
                 return None
             version = next(self._versions)
             self._cells[name] = Cell(data, version)
-            watches = tuple(self._watches.get(name, ()))
+            watches = tuple(local.watches.get(name, ()))
         for watch in watches:
             watch.news()
         return version
 
     def remove(self, cells: Sequence[tuple[str, int]]) -> int:
         """Compare and remove under a lock."""
-        self._reset_after_fork()
-        with self._lock:
+        with self._process.get().lock:
             old = [name for name, version in cells if name in self._cells and self._cells[name].version == version]
             for name in old:
                 del self._cells[name]
@@ -58,13 +62,7 @@ class MemoryRegister(FullRegister):
 
     def watch(self, name: str, news: Callable[[], object]) -> "MemoryHints":
         """Call `news` after each swap, in the swapping thread."""
-        self._reset_after_fork()
         return MemoryHints(self, name, news)
-
-    def _reset_after_fork(self) -> None:
-        """After a fork, replace the lock, which may never be released, and drop the parent's watches."""
-        if self._forked():
-            self._lock, self._watches, self._forked = threading.Lock(), {}, fork_detector()
 
     def remembers(self, seconds: float) -> bool:
         """Return True: cells are never lost while the process lives."""
@@ -85,17 +83,17 @@ class MemoryHints:
 
     def __init__(self, register: MemoryRegister, name: str, news: Callable[[], object]) -> None:
         self.news, self._register, self._name = news, register, name
-        with register._lock:
-            register._watches.setdefault(name, []).append(self)
+        local = register._process.get()
+        with local.lock:
+            local.watches.setdefault(name, []).append(self)
 
     def close(self) -> None:
         """Stop the notifications."""
-        register, name = self._register, self._name
-        register._reset_after_fork()
-        with register._lock:
-            remaining = [hints for hints in register._watches.pop(name, []) if hints is not self]
+        local, name = self._register._process.get(), self._name
+        with local.lock:
+            remaining = [hints for hints in local.watches.pop(name, []) if hints is not self]
             if remaining:
-                register._watches[name] = remaining
+                local.watches[name] = remaining
 
 
 _shared: dict[str, MemoryRegister] = {}

@@ -2,15 +2,14 @@
 
 import abc
 import contextlib
-import threading
 from collections.abc import Iterable, Iterator
 from typing import Any, Generic, Protocol, TypeVar
 
 from election.clock import SystemClock
 from election.errors import StoreUnavailable
 from election.register import BatchRegister
-from election.runtime.forks import fork_detector
-from election.stores.idle_connection import LastUse, is_readable
+from election.runtime.forks import ProcessLocal
+from election.stores.connection_holder import ConnectionHolder
 
 Version = tuple[str, bytes]
 """(generation, row version). Row versions are random, so they never repeat."""
@@ -25,20 +24,25 @@ class _Session(Protocol):
 S = TypeVar("S", bound=_Session)
 
 
-class SessionRegister(BatchRegister, Generic[S]):
-    """A register with one session, connected to the first usable endpoint."""
-
+class _SessionHolder(ConnectionHolder[S]):
     def __init__(self) -> None:
-        self._init_process_state()
+        super().__init__()
+        self.generation_seen: tuple[str | None, float] = (None, 0.0)
+        """The current generation, and when this process first saw it."""
+        self.stale = False
+        """Whether the generation has changed since the session was validated."""
 
-    def _init_process_state(self) -> None:
-        self._forked = fork_detector()
-        self._lock = threading.Lock()
-        self._session: S | None = None
-        self._last_use = LastUse()
+    def disconnect(self) -> None:
+        self.stale = False
+        super().disconnect()
+
+
+class SessionRegister(BatchRegister, Generic[S]):
+    """A register with one session, connected to the first usable endpoint. See `ProcessLocal` for `keep_inherited`."""
+
+    def __init__(self, *, keep_inherited: bool = True) -> None:
+        self._holder = ProcessLocal[_SessionHolder[S]](_SessionHolder, keep_inherited=keep_inherited)
         self._clock = SystemClock()
-        self._generation_seen: tuple[str | None, float] = (None, 0.0)
-        self._stale = False
 
     @abc.abstractmethod
     def _endpoints(self) -> Iterable[Any]:
@@ -58,22 +62,17 @@ class SessionRegister(BatchRegister, Generic[S]):
 
     @contextlib.contextmanager
     def _use(self) -> Iterator[S]:
-        if self._forked():
-            self._init_process_state()  # leave the parent's connection open
-        with self._lock:
+        holder = self._holder.get()
+        with holder.lock:
             try:
-                # A new generation may mean a different server or table, so reconnect to validate it.
-                if self._last_use.must_reconnect(self._is_readable) or self._stale:
-                    self._close()
-                self._session = self._session or self._open()
-                yield self._session
+                holder.disconnect_if_dead()
+                if holder.stale:  # a new generation may mean a different server or table, so validate it
+                    holder.disconnect()
+                holder.connection = holder.connection or self._open()
+                yield holder.connection
             except BaseException:
-                # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
-                self._close()
+                holder.disconnect()
                 raise
-
-    def _is_readable(self) -> bool:
-        return self._session is not None and is_readable(self._session)
 
     def _open(self) -> S:
         """Return a new session with the first endpoint that passes `_validate`."""
@@ -92,16 +91,12 @@ class SessionRegister(BatchRegister, Generic[S]):
         text = "; ".join(dict.fromkeys(map(str, errors)))
         raise StoreUnavailable(text, permanent=all(error.permanent for error in errors)) from errors[-1]
 
-    def _close(self) -> None:
-        session, self._session, self._stale = self._session, None, False
-        if session is not None:
-            session.close()
-
     def _record_generation(self, generation: str, version: bytes) -> Version:
         """Record `generation` as current, and return the full version of a row just read or written in it."""
-        if generation != self._generation_seen[0]:
-            self._stale = self._generation_seen[0] is not None
-            self._generation_seen = generation, self._clock.now()
+        holder = self._holder.get()
+        if generation != holder.generation_seen[0]:
+            holder.stale = holder.generation_seen[0] is not None
+            holder.generation_seen = generation, self._clock.now()
         return generation, version
 
     def generation(self, version: Version) -> str:
@@ -110,10 +105,9 @@ class SessionRegister(BatchRegister, Generic[S]):
 
     def remembers(self, seconds: float) -> bool:
         """Return whether this process has seen the current generation for longer than `seconds`."""
-        return self._current_generation() != "" and self._clock.now() - self._generation_seen[1] > seconds
+        return self._current_generation() != "" and self._clock.now() - self._holder.get().generation_seen[1] > seconds
 
     def close(self) -> None:
         """Close the session, if this process opened it."""
-        if not self._forked():
-            with self._lock:
-                self._close()
+        if holder := self._holder.peek():
+            holder.close()

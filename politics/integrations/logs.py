@@ -8,6 +8,7 @@ A background thread sends the records, so the application never blocks on the co
 
 import atexit
 import contextlib
+import functools
 import logging
 import socket
 import sys
@@ -22,7 +23,7 @@ from discovery.remote import TLS
 from election.clock import SystemClock
 from election.register import Register
 from election.retries import LogThrottle, retry_forever
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal
 
 __all__ = ["LogCollector", "LogNetwork", "RemoteLogHandler"]
 
@@ -95,59 +96,69 @@ class RemoteLogHandler(logging.Handler):
     """
 
     def __init__(self, service: str = "log", *, capacity: int = 10_000, **network: Unpack[LogNetwork]) -> None:
-        self._service, self._capacity, self._network = service, capacity, network
         super().__init__()
-        self._queue = self._start_sender()
+        self._sender = ProcessLocal(functools.partial(_Sender, service, capacity, network))
         atexit.register(self.close)
-
-    def _start_sender(self) -> Queue[Record | None]:
-        """Start the sender thread and return its queue."""
-        self._registry, self._forked = Registry(**self._network), fork_detector()
-        self._ready, self._stop, self._closing = threading.Event(), threading.Event(), False
-        self._log_throttle, self._dropped = LogThrottle(log, SystemClock()), 0
-        queue = Queue[Record | None](self._capacity)
-        self._thread = threading.Thread(target=self._run, args=(queue,), name="politics-log", daemon=True)
-        self._thread.start()
-        self._ready.wait(FIND_TIMEOUT_SECONDS)  # the registry cannot start its threads once the interpreter is exiting
-        return queue
 
     def emit(self, record: logging.LogRecord) -> None:
         """Buffer a record, or drop it if the buffer is full."""
         try:
             attributes = _serialize(record)
-            if self._forked():
-                self._queue = self._start_sender()
+            if not (sender := self._sender.peek()):
+                sender = self._sender.get()
                 Finalize(None, self.close, exitpriority=0)  # the children of `multiprocessing` do not run `atexit`
-            self._queue.put_nowait(attributes)
-        except Full:
-            self._dropped += 1
+            sender.put(attributes)
         except Exception:  # noqa: BLE001 - a bad record must not crash the application
             self.handleError(record)
 
     def close(self) -> None:
         """Flush the buffer if the collector is reachable, then stop."""
         atexit.unregister(self.close)
-        if not self._closing and not self._forked():
-            self._closing = True
-            if self._log_throttle.problem:
-                self._stop.set()
-            with contextlib.suppress(Full):
-                self._queue.put(None, timeout=FLUSH_TIMEOUT_SECONDS)
-            self._thread.join(FLUSH_TIMEOUT_SECONDS)
-            if self._dropped or self._thread.is_alive():
-                print(f"The last records did not reach the log collector {self._service!r}", file=sys.stderr)
-            self._stop.set()
-            self._registry.close()
+        if sender := self._sender.peek():
+            sender.close()
         super().close()
+
+
+class _Sender:
+    """One process's buffer of records, and the thread that sends them."""
+
+    def __init__(self, service: str, capacity: int, network: LogNetwork) -> None:
+        self._service, self._registry = service, Registry(**network)
+        self._ready, self._stop, self._closing = threading.Event(), threading.Event(), False
+        self._log_throttle, self._dropped = LogThrottle(log, SystemClock()), 0
+        self._queue = Queue[Record | None](capacity)
+        self._thread = threading.Thread(target=self._run, name="politics-log", daemon=True)
+        self._thread.start()
+        self._ready.wait(FIND_TIMEOUT_SECONDS)  # the registry cannot start its threads once the interpreter is exiting
+
+    def put(self, record: Record) -> None:
+        try:
+            self._queue.put_nowait(record)
+        except Full:
+            self._dropped += 1
+
+    def close(self) -> None:
+        if self._closing:
+            return
+        self._closing = True
+        if self._log_throttle.problem:
+            self._stop.set()
+        with contextlib.suppress(Full):
+            self._queue.put(None, timeout=FLUSH_TIMEOUT_SECONDS)
+        self._thread.join(FLUSH_TIMEOUT_SECONDS)
+        if self._dropped or self._thread.is_alive():
+            print(f"The last records did not reach the log collector {self._service!r}", file=sys.stderr)
+        self._stop.set()
+        self._registry.close()
 
     # The methods below run on the sender thread.
 
-    def _run(self, queue: Queue[Record | None]) -> None:
+    def _run(self) -> None:
         attempts = retry_forever(self._stop, longest=10.0, failed=self._on_send_failure)
         with contextlib.suppress(DiscoveryError):  # `find` raises it again
             self._registry.start()
         self._ready.set()
-        for batch in _batches(queue):
+        for batch in _batches(self._queue):
             attempts(self._send, batch)
 
     def _send(self, batch: list[Record]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 import random
@@ -15,7 +16,7 @@ from election.clock import SystemClock
 from election.durations import Duration, to_seconds, total_seconds
 from election.errors import StoreUnavailable
 from election.retries import backoff
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal
 from election.validation import check_number
 from politics.jobs.admin import JobAdmin, QueueStats, sizes
 from politics.jobs.database import Database, Prepared
@@ -38,7 +39,14 @@ MAX_POLL_SECONDS = 10.0
 SPOOL_CHARS = 1 << 24
 """How much data `put_many` buffers in memory before it spills to a temporary file."""
 
-NOT_PICKLED = {"_forked", "_table", "_notifier", "_renewer"}
+
+class _ProcessState:
+    """The part of a queue that is neither pickled nor inherited by a forked child."""
+
+    def __init__(self, database: Database, name: str, lease: float) -> None:
+        self.table = JobTable(database, name)
+        self.notifier, self.renewer = ChangeNotifier(database), JobLeaseRenewer(self.table, lease)
+        self.settle_at = 0.0
 
 
 class Queue:
@@ -96,14 +104,11 @@ class Queue:
         self._init_process_state()
 
     def _init_process_state(self) -> None:
-        self._forked = fork_detector()
-        self._table = JobTable(self._database, self.name)
-        self._notifier, self._renewer = ChangeNotifier(self._database), JobLeaseRenewer(self._table, self.lease)
-        self._settle_at = 0.0
+        self._process = ProcessLocal(functools.partial(_ProcessState, self._database, self.name, self.lease))
 
     def __getstate__(self) -> dict[str, Any]:
         """Pickle only the settings."""
-        return {name: value for name, value in vars(self).items() if name not in NOT_PICKLED}
+        return {name: value for name, value in vars(self).items() if name != "_process"}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
@@ -170,9 +175,7 @@ class Queue:
         self._same.add(name)
 
     def _job_table(self) -> JobTable:
-        if self._forked():
-            self._init_process_state()
-        return self._table
+        return self._process.get().table
 
     def claim(self, timeout: Duration | None = None) -> Job | None:
         """Claim the next job, waiting up to `timeout` seconds for one, or forever by default.
@@ -188,7 +191,7 @@ class Queue:
     def _claim(self, timeout: float, before: Watermark | None = None) -> Job | None:
         """Implement `claim`. With `before`, claim only jobs that existed at that point, each at most once."""
         table, end = self._job_table(), self._now() + timeout
-        notifier, count, failures, contended = self._notifier, None, 0, 0
+        notifier, count, failures, contended = self._process.get().notifier, None, 0, 0
         while not notifier.closed:
             try:
                 with table.connect_deadline(end - self._now()):
@@ -238,12 +241,12 @@ class Queue:
 
     def _settle_if_due(self, table: JobTable) -> float:
         """Apply due transitions at most once a second. Return the current time."""
-        started_at = self._now()
-        if started_at < self._settle_at:
+        local, started_at = self._process.get(), self._now()
+        if started_at < local.settle_at:
             return started_at
         # Always settle the first time: nothing else finds leases from before a reboot.
-        ended = not self._settle_at or table.readiness().seconds <= 0
-        self._settle_at = started_at + max(1.0, cooldown_seconds(self._now() - started_at))
+        ended = not local.settle_at or table.readiness().seconds <= 0
+        local.settle_at = started_at + max(1.0, cooldown_seconds(self._now() - started_at))
         if ended:
             self._settle(table)
         return self._now()
@@ -269,7 +272,7 @@ class Queue:
         try:
             lease = JobLease(found, started_at + self.lease)
             options: Any = {"backoff": self.backoff, "keep": self.keep, "on_dead": self.on_dead}
-            return Job(table, self._renewer, lease, **options)
+            return Job(table, self._process.get().renewer, lease, **options)
         except (ValueError, RecursionError) as error:
             log.warning("%s: job %d is now a dead letter: its data cannot be read: %s", self.name, found.id, error)
             table.fail(found.id, found.attempt, f"its data cannot be read: {error}", None)
@@ -315,11 +318,10 @@ class Queue:
 
         The leases of jobs that are still running are no longer renewed.
         """
-        if not self._forked():
-            notifier, renewer = self._notifier, self._renewer
+        if local := self._process.peek():
             self._init_process_state()
-            notifier.close()
-            renewer.close()
+            local.notifier.close()
+            local.renewer.close()
         self._database.close()
 
     def __enter__(self) -> Self:

@@ -17,9 +17,10 @@ from sqlalchemy.pool import NullPool
 
 from election.errors import StoreUnavailable
 from election.fence import full_fsync
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal
+from election.stores.connection_holder import ConnectionHolder
+from election.stores.sqlite.files import enable_full_sync, file_id
 from election.stores.sqlite.forks import close_before_fork
-from election.stores.sqlite.register import enable_full_sync
 from politics.jobs.self_deadlock import caller_has_open_transaction
 from politics.jobs.tables import metadata
 
@@ -59,13 +60,8 @@ class SQLiteFile:
             isolation_level="AUTOCOMMIT",
         )
         self.errors = sqlite3.Error
-        self._inherited = list[Connection | None]()
-        self._begin()
-        close_before_fork(self)
-
-    def _begin(self) -> None:
-        self._forked, self._lock = fork_detector(), threading.Lock()
-        self._connection: Connection | None = None
+        self._holder = ProcessLocal(ConnectionHolder[Connection])
+        close_before_fork(self._holder)
         self._file: tuple[int, int] | None = None
         self.identity: object = None
         """Replaced each time the file is opened, because the path may now refer to a different file."""
@@ -77,21 +73,18 @@ class SQLiteFile:
     @contextlib.contextmanager
     def use(self) -> Iterator[Connection]:
         """Borrow the connection. After an error it is closed, which rolls back any open transaction."""
-        if self._forked():
-            self._inherited.append(self._connection)  # a child must not even close its parent's connection
-            self._begin()
-        with self._lock:
-            if self._connection is None or self._file_id() != self._file:  # the file may have been replaced
-                self._close()
-                self._open()
-            assert self._connection is not None
+        holder = self._holder.get()
+        with holder.lock:
+            if holder.connection is None or file_id(self.path) != self._file:  # the file may have been replaced
+                holder.disconnect()
+                holder.connection = self._open()
             try:
-                yield self._connection
+                yield holder.connection
             except BaseException:
-                self._close()
+                holder.disconnect()
                 raise
 
-    def _open(self) -> None:
+    def _open(self) -> Connection:
         connection = self._engine.connect()
         try:
             self._set_up(connection.connection.driver_connection)
@@ -99,7 +92,8 @@ class SQLiteFile:
             connection.close()
             raise
         self._wal_path = f"{os.path.realpath(self.path)}-wal"  # SQLite resolves symlinks for the WAL
-        self._connection, self._file, self.identity = connection, self._file_id(), object()
+        self._file, self.identity = file_id(self.path), object()
+        return connection
 
     def _set_up(self, driver: Any) -> None:
         (mode,) = self.execute(driver, "PRAGMA journal_mode = WAL", {}).fetchone()
@@ -108,18 +102,6 @@ class SQLiteFile:
         driver.execute(f"PRAGMA journal_size_limit = {MAX_WAL_BYTES}")
         enable_full_sync(driver)
         driver.create_function(MONOTONIC_FUNCTION, 0, time.monotonic)
-
-    def _file_id(self) -> tuple[int, int] | None:
-        try:
-            stat = os.stat(self.path)
-        except FileNotFoundError:
-            return None
-        return stat.st_dev, stat.st_ino
-
-    def _close(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.close()
 
     def execute(self, driver: Any, sql: str, values: Mapping[str, Any]) -> Any:
         """Run one statement in its own transaction and return the cursor.
@@ -207,6 +189,5 @@ class SQLiteFile:
 
     def close(self) -> None:
         """Close the connection, unless it was inherited from a parent process."""
-        if not self._forked():
-            with self._lock:
-                self._close()
+        if holder := self._holder.peek():
+            holder.close()

@@ -50,7 +50,7 @@ def test_swap_with_a_lost_response_is_not_sent_to_another_endpoint(scheme, serve
 def test_swap_after_a_disconnect_is_sent_once_on_a_new_connection(scheme, server):
     with Proxy(server.port) as proxy, client(f"{scheme}://127.0.0.1:{proxy.port}/cut") as register:
         version = register.swap("a", b"1", None)
-        connection = register._connection
+        connection = register._holder.get().connection
         proxy.cut()
         if scheme == "zookeeper":  # kazoo notices in its reader thread
             until(lambda: not connection.client.connected)

@@ -174,8 +174,8 @@ def test_expired_token_is_renewed(own_etcd: Etcd) -> None:
     with client(f"etcd://root:secret@{own_etcd.address}") as register:
         version = register.swap("a", b"1", None)
         assert isinstance(register, EtcdRegister)
-        assert register._connection
-        register._connection._headers["Authorization"] = "unknown.1"
+        assert register._holder.get().connection
+        register._holder.get().connection._headers["Authorization"] = "unknown.1"
         assert register.swap("a", b"2", version) is not None
 
 

@@ -192,7 +192,7 @@ def test_one_frozen_server_fails_no_call_and_is_disconnected(cluster: Cluster) -
     register = cluster.client("?timeout=3")
     version: Version | None = write(register, "a", b"0")
     cluster.servers[2].freeze()
-    link = register._process.links.members[2]
+    link = register._process.get().links.members[2]
 
     def renew_until_timeout() -> bool:
         nonlocal version
@@ -442,7 +442,7 @@ def test_late_response_is_matched_to_its_request(cluster: Cluster) -> None:
     cluster.servers[0].thaw()
     until(lambda: _arrived(register), "the late answer")
     version = register.swap("a", b"2", version)
-    register._process.links.drain()
+    register._process.get().links.drain()
     assert version is not None
     assert in_sync(register, "a")
     assert cluster.counts("cas_hits") == [count + 2 for count in written]
@@ -450,8 +450,8 @@ def test_late_response_is_matched_to_its_request(cluster: Cluster) -> None:
 
 
 def _arrived(register: Client) -> bool:
-    register._process.links.drain()
-    return not any(link.pending for link in register._process.links.members)
+    register._process.get().links.drain()
+    return not any(link.pending for link in register._process.get().links.members)
 
 
 def test_busy_readers_do_not_fail_prompt_renewals(cluster: Cluster) -> None:
@@ -565,7 +565,7 @@ def test_wait_for_stragglers_is_bounded(responded: float, end: float) -> None:
 def test_ctrl_c_leaves_no_stale_response(cluster: Cluster) -> None:
     register = cluster.client("?timeout=30")
     write(register, "a", b"kept")
-    links = register._process.links.members
+    links = register._process.get().links.members
     for server in cluster.servers[1:]:
         server.freeze()
 
@@ -588,7 +588,7 @@ def test_ctrl_c_leaves_no_stale_response(cluster: Cluster) -> None:
 def test_forked_child_does_not_use_its_parents_ballot(cluster: Cluster) -> None:
     register = cluster.client()
     version = write(register, "a", b"parent")
-    (promised,), proposer = version.promised, register._process.setup.proposer
+    (promised,), proposer = version.promised, register._process.get().setup.proposer
     child = os.fork()
     if child == 0:
         try:
@@ -615,7 +615,7 @@ def test_forked_child_does_not_use_its_parents_ballot(cluster: Cluster) -> None:
 def test_response_received_between_calls_is_not_a_timeout(cluster: Cluster) -> None:
     register = cluster.client("?timeout=3")
     write(register, "a", b"kept")
-    link = register._process.links.members[0]
+    link = register._process.get().links.members[0]
     number = link.number
     cluster.servers[0].freeze()
     version = register.swap("a", b"later", register.version("a"))

@@ -345,7 +345,7 @@ def test_child_forked_during_concurrent_use_inherits_no_held_lock(stores: Stores
     for thread in threads:
         thread.start()
     try:
-        assert all(in_fork(child) for _ in range(5)), "does the child inherit a lock? See `Register`, and ForkedFile"
+        assert all(in_fork(child) for _ in range(5)), "does the child inherit a lock? See `Register` and `ProcessLocal`"
     finally:
         stop.set()
         for thread in threads:

@@ -199,7 +199,7 @@ def test_client_without_birth_times_agrees_on_the_generation(
     aged: Register, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = generation(aged, "a")
-    monkeypatch.setattr("election.stores.sqlite.register._birth_time", lambda _path: "")
+    monkeypatch.setattr("election.stores.sqlite.register.birth_time", lambda _path: "")
     with contextlib.closing(open_register(f"sqlite:///{path}")) as blind:
         assert generation(blind, "a") == generation(aged, "a") == first
         edit(path, "DELETE FROM generation")

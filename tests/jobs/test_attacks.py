@@ -43,16 +43,16 @@ def test_queue_recovers_after_a_database_restart(
         queue.put("held")
         job = taken(queue)
         waiting = pool.submit(taken, queue)
-        until(lambda: queue._notifier._listening)
+        until(lambda: queue._process.get().notifier._listening)
         server.stop()
         with pytest.raises(StoreUnavailable):
             queue.put("too early")
         if kind == "postgresql":  # MySQL has no notifications
-            until(lambda: not queue._notifier._listening)
+            until(lambda: not queue._process.get().notifier._listening)
         server.start()
         with job:
             assert job.remaining() > 0
-        until(lambda: queue._notifier._listening)
+        until(lambda: queue._process.get().notifier._listening)
         queue.put("after")
         with waiting.result(DEADLINE) as job:
             assert job.data == "after"
@@ -210,7 +210,7 @@ def test_claim_does_not_spin_on_a_locked_row(make: Make, url: str) -> None:
     queue, other = make(), make()
     number, looks = queue.put("x"), list[Any]()
     look = queue._job_table().readiness
-    queue._table.readiness = lambda: looks.append(1) or look()  # type: ignore[func-returns-value,method-assign]
+    queue._process.get().table.readiness = lambda: looks.append(1) or look()  # type: ignore[func-returns-value,method-assign]
     with ThreadPoolExecutor(1) as pool:
         with other._database.transaction() as connection:
             connection.execute(text(f"SELECT 1 FROM politics_jobs WHERE id = {number} FOR UPDATE"))
@@ -228,7 +228,7 @@ def test_long_transaction_does_not_block_other_renewals(make: Make, url: str) ->
     first, second = taken(queue), taken(queue)
     with other._database.transaction() as connection:
         first.complete(on=connection)
-        queue._renewer.add(first._job_lease)  # as if a renewal were in progress
+        queue._process.get().renewer.add(first._job_lease)  # as if a renewal were in progress
         assert other.claim(3.5) is None
         assert second.remaining() > 0
     assert other.claim(0) is None

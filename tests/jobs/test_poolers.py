@@ -65,7 +65,7 @@ def test_transaction_pooling_works_and_leaks_no_session_state(pooler: PgBouncer)
             assert politics("jobs", *words, POLITICS_JOBS=pooler.url).status == 0
     with Queue(pooler.url, "letters") as queue, ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(taken, queue)
-        until(lambda: queue._notifier._listening)
+        until(lambda: queue._process.get().notifier._listening)
         with Queue(pooler.url, "letters") as other:
             other.put("news")
         with waiting.result() as job:

@@ -361,7 +361,7 @@ def test_put_in_another_process_wakes_a_waiting_claim(queue: Queue, url: str) ->
     queue = Queue(url, queue.name)
     with queue, ThreadPoolExecutor() as pool:
         waiting = pool.submit(taken, queue)
-        until(lambda: queue._notifier._listening)
+        until(lambda: queue._process.get().notifier._listening)
         with python(code):
             assert waiting.result().data == "news"
 
@@ -385,7 +385,7 @@ def test_close_stops_threads_and_wakes_waiting_claims(make: Make) -> None:
     queue, before = make(), set(threading.enumerate())
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(queue.claim)
-        until(lambda: queue._notifier._listening)
+        until(lambda: queue._process.get().notifier._listening)
         queue.close()
         assert waiting.result(DEADLINE) is None
     assert set(threading.enumerate()) <= before
@@ -441,7 +441,7 @@ def test_outcome_is_recorded_once_when_the_response_is_lost(
         return found
 
     queue.keep = 0
-    table = queue._table
+    table = queue._process.get().table
     ends = [table._complete, table._delete, table._fail]
     numbers = queue.put_many(["good", "gone", "bad"])
     monkeypatch.setattr(queue._database, "run", run)

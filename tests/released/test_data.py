@@ -55,7 +55,7 @@ def samples(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
     """
     folder = tmp_path / "data"
     shutil.copytree(DATA / request.param, folder)
-    monkeypatch.setattr("election.stores.sqlite.register._birth_time", lambda _path: CREATED_AT)
+    monkeypatch.setattr("election.stores.sqlite.register.birth_time", lambda _path: CREATED_AT)
     stat = (folder / "leases.db").stat()
     with contextlib.closing(sqlite3.connect(folder / "leases.db", isolation_level=None)) as db:
         if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'generation'").fetchone():

@@ -24,7 +24,6 @@ from election.stores.etcd.operations import (
     revision,
     transaction,
 )
-from election.stores.idle_connection import LastUse
 from election.stores.notifications import HintStream
 
 NO_REVISION = -1
@@ -49,7 +48,6 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
     def __init__(self, settings: EnsembleSettings) -> None:
         self._cells, self._generation_key = f"{settings.prefix}/cells/", f"{settings.prefix}/generation"
-        self._last_use = LastUse()
         super().__init__(settings)
 
     def _new_connection(self, host: str, port: int) -> EtcdConnection:
@@ -69,14 +67,11 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
             parse: Builds the result from the connection and the response.
             retry: Whether to retry on another member when the outcome is unknown.
         """
-        if self._forked():
-            # The connection belongs to the parent, and the inherited lock may never be released.
-            self._init_process_state()
-        with self._lock:
-            if self._last_use.must_reconnect(lambda: False):  # urllib3 detects a closed connection itself
-                self._disconnect()
+        holder = self._holder.get()
+        with holder.lock:
+            holder.disconnect_if_dead()
             for remaining in reversed(range(len(self.endpoints) + 1)):
-                connection = self._connection or self._connect()
+                connection = holder.connection or self._connect()
                 name, value = connection.generation.name, connection.generation.dump()
                 try:
                     response = connection.transact([compare(self._generation_key, value=value)], operations(name))
@@ -84,17 +79,16 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
                         if response.get("succeeded"):
                             self._highest_seen[name] = max(self._highest_seen[name], revision(response))
                             return parse(connection, response)
-                    self._disconnect()  # another client started a new generation, so the transaction had no effect
+                    holder.disconnect()  # another client started a new generation, so the transaction had no effect
                 except StoreUnavailable as exc:
-                    self._disconnect()
+                    holder.disconnect()
                     if isinstance(exc, NotApplied) and remaining and not exc.permanent:
                         continue
                     self._endpoint_index += 1
                     if remaining <= 1 or exc.permanent or not retry:  # at most one timeout per member
                         raise
                 except BaseException:
-                    # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
-                    self._disconnect()
+                    holder.disconnect()
                     raise
         raise StoreUnavailable("etcd cannot be used: other clients keep replacing this store's `generation` key")
 

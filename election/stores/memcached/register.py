@@ -5,7 +5,6 @@ import hashlib
 import itertools
 import logging
 import socket
-import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 from urllib.parse import SplitResult, unquote
@@ -14,9 +13,10 @@ from pymemcache.exceptions import MemcacheError, MemcacheServerError
 
 from election.errors import StoreUnavailable
 from election.register import BatchRegister, Cell, FullRegister, Register, Swap, is_lease_key
-from election.runtime.forks import call_after_fork, fork_detector
+from election.runtime.forks import ProcessLocal
 from election.stores.access import ServerAccess, StoreRefused, TLSFiles
-from election.stores.idle_connection import LastUse, is_readable
+from election.stores.connection_holder import ConnectionHolder
+from election.stores.idle_connection import is_readable
 from election.stores.memcached.connection import BATCH_SIZE, ClosedAtStats, EpochVersion, ServerConnection
 from election.stores.memcached.listed_names import IndexedNames
 from election.stores.memcached.protocol import response_error
@@ -51,6 +51,14 @@ def epoch_recurs(epochs: Sequence[str]) -> bool:
     return len([*itertools.groupby(epochs)]) > len({*epochs})
 
 
+class _ServerHolder(ConnectionHolder[ServerConnection]):
+    def __init__(self) -> None:
+        super().__init__(readable=lambda connection: is_readable(connection.socket))
+        self.checked = False
+        """Whether the address is known not to be a load balancer or an unsupported proxy."""
+        self.indexed = IndexedNames()
+
+
 class MemcachedRegister(BatchRegister):
     """Stores cells in one memcached server, over one connection shared by all threads."""
 
@@ -58,14 +66,7 @@ class MemcachedRegister(BatchRegister):
 
     def __init__(self, host: str, port: int, timeout: float, access: ServerAccess | None = None) -> None:
         self.host, self.port, self.timeout, self.access = host, port, timeout, access or ServerAccess()
-        self._init_process_state()
-        call_after_fork(self._init_process_state)
-
-    def _init_process_state(self) -> None:
-        self._forked, self._lock, self._last_use = fork_detector(), threading.Lock(), LastUse()
-        self._connection: ServerConnection | None = None
-        self._checked = False
-        self._indexed = IndexedNames()
+        self._holder = ProcessLocal(_ServerHolder, keep_inherited=False)
         self._loss_reason = ""
 
     @property
@@ -80,21 +81,17 @@ class MemcachedRegister(BatchRegister):
 
     def _use(self, work: Callable[..., T], *args: Any) -> T:
         """Return `work(connection, *args)` under the lock, connecting if needed. Raises `StoreUnavailable`."""
-        if self._forked():
-            # The socket belongs to the parent, and the inherited lock may never be released.
-            self._init_process_state()
-        with self._lock:
+        holder = self._holder.get()
+        with holder.lock:
             try:
-                if self._last_use.must_reconnect(self._is_readable):
-                    self._disconnect()
-                connection = self._connection = self._connection or self._connect(self.host)
-                if not self._checked:
+                holder.disconnect_if_dead()
+                connection = holder.connection or self._reconnect()
+                if not holder.checked:
                     connection = self._reject_load_balancer(self._reject_unsupported_proxy(connection))
-                    self._checked = True
+                    holder.checked = True
                 return work(connection, *args)
             except BaseException as exc:
-                # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
-                self._disconnect()
+                holder.disconnect()
                 if not isinstance(exc, OSError | ValueError | MemcacheError):
                     raise
                 detail = isinstance(exc, MemcacheServerError) and exc.args  # pymemcache strips the SERVER_ERROR prefix
@@ -107,6 +104,13 @@ class MemcachedRegister(BatchRegister):
     def _connect(self, host: str) -> ServerConnection:
         return ServerConnection(self.access, host, self.port, self.timeout)
 
+    def _reconnect(self) -> ServerConnection:
+        """Replace the shared connection and return the new one. Call it under the lock."""
+        holder = self._holder.get()
+        holder.disconnect()
+        holder.connection = self._connect(self.host)
+        return holder.connection
+
     def _reject_unsupported_proxy(self, connection: ServerConnection) -> ServerConnection:
         """Raise `StoreRefused` for a proxy that shards keys or lacks `stats`. Return the connection to use."""
         epoch = connection.epoch
@@ -114,8 +118,7 @@ class MemcachedRegister(BatchRegister):
             try:
                 connection.reject_sharding_proxy()
             except ClosedAtStats:
-                self._disconnect()
-                connection = self._connection = self._connect(self.host)
+                connection = self._reconnect()
                 if connection.epoch != epoch:
                     raise
             else:
@@ -132,7 +135,7 @@ class MemcachedRegister(BatchRegister):
             StoreRefused: Several servers responded. With two servers picked at random, 1 process in 64 misses this.
         """
         epochs = [connection.epoch]
-        self._disconnect()
+        self._holder.get().disconnect()
         hosts = [self.host]
         # A certificate may only be valid for the host name, and we always map `localhost` to 127.0.0.1.
         if not (self.access.tls or self.access.path or self.host == "localhost"):
@@ -149,18 +152,10 @@ class MemcachedRegister(BatchRegister):
                         epochs.append(other.epoch)
                 except (OSError, ValueError, MemcacheError):
                     unreachable.add(host)
-        connection = self._connection = self._connect(self.host)
+        connection = self._reconnect()
         if epoch_recurs([*epochs, connection.epoch]):
             raise StoreRefused("several memcacheds share this address and would each elect a leader. List each server")
         return connection
-
-    def _is_readable(self) -> bool:
-        return self._connection is not None and is_readable(self._connection.socket)
-
-    def _disconnect(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.close()
 
     def identity(self) -> str:
         """Return a random ID stored on the server. It changes when the server restarts."""
@@ -193,10 +188,11 @@ class MemcachedRegister(BatchRegister):
 
     def _add_to_index(self, names: Iterable[str]) -> None:
         """Add names to the server's index, which backs `names`."""
-        if due := self._indexed.due(name for name in names if is_lease_key(name)):
+        indexed = self._holder.get().indexed
+        if due := indexed.due(name for name in names if is_lease_key(name)):
             with contextlib.suppress(StoreUnavailable):  # the swap itself has succeeded
                 if not self._use(ServerConnection.add_names, due):
-                    self._indexed.retry_later(due)
+                    indexed.retry_later(due)
 
     def keep(self, name: str, data: bytes, seconds: float) -> None:
         """Unconditionally store data that is not a lease, expiring after `seconds`."""
@@ -220,9 +216,8 @@ class MemcachedRegister(BatchRegister):
 
     def close(self) -> None:
         """Close the socket, if this process opened it."""
-        if not self._forked():
-            with self._lock:
-                self._disconnect()
+        if holder := self._holder.peek():
+            holder.close()
 
 
 def _loss_reason(stats: dict[bytes, Any], seconds: float) -> str:

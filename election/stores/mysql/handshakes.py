@@ -7,11 +7,12 @@ a background thread logs in and out when the server resumes.
 """
 
 import contextlib
-import os
 import socket
 import threading
 import time
 from typing import Any
+
+from election.runtime.forks import ProcessLocal
 
 FREE_HANDSHAKES = 4
 """Pending handshakes per server before new connections are delayed."""
@@ -20,8 +21,8 @@ DELAY_PER_HANDSHAKE_SECONDS = 1.0
 POLL_SECONDS = 0.02
 NO_GREETING = "timed out waiting for the server's greeting"
 
-_pending: dict[tuple[int, tuple[str, int]], dict[socket.socket, float]] = {}
-"""The monotonic time at which each pending handshake timed out, by process ID and server."""
+_pending = ProcessLocal(dict[tuple[str, int], dict[socket.socket, float]])
+"""The monotonic time at which each pending handshake timed out, by server."""
 
 
 def wait_for_turn(endpoint: tuple[str, int], timeout: float) -> None:
@@ -76,4 +77,4 @@ def _finish(connection: Any, sock: socket.socket, pending: dict[socket.socket, f
 
 
 def _pending_with(endpoint: tuple[str, int]) -> dict[socket.socket, float]:
-    return _pending.setdefault((os.getpid(), endpoint), {})
+    return _pending.get().setdefault(endpoint, {})

@@ -19,7 +19,6 @@ from typing import Any, TypeVar
 from election.errors import StoreUnavailable
 from election.record import MAX_CELL_BYTES
 from election.register import Cell, Swap, lease_names, store_identity
-from election.runtime.forks import call_after_fork
 from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.session import MySQLSession, RolledBack, Row
 from election.stores.sql_session import SessionRegister, Version
@@ -70,8 +69,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
     """
 
     def __init__(self, settings: EnsembleSettings, path: str = "", tls: str = "PREFERRED") -> None:
-        super().__init__()
-        call_after_fork(self._init_process_state)
+        super().__init__(keep_inherited=False)
         self._settings, self._path, self._tls = settings, path, tls
 
     def __repr__(self) -> str:

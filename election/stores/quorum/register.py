@@ -1,5 +1,6 @@
 """The quorum register. It runs the protocol in `rules` over the connections in `parallel`."""
 
+import functools
 import hashlib
 import random
 import secrets
@@ -13,7 +14,7 @@ from urllib.parse import SplitResult
 from election.errors import StoreUnavailable
 from election.register import BatchRegister, Cell, Register, Swap, is_lease_key, lease_names, store_identity
 from election.retries import backoff
-from election.runtime.forks import call_after_fork, fork_detector
+from election.runtime.forks import ProcessLocal
 from election.stores.memcached.listed_names import IndexedNames, pack_page, unpack_page
 from election.stores.memcached.register import parse_addresses, pop_memcached_timeout
 from election.stores.quorum import rules
@@ -40,7 +41,6 @@ class _ProcessState:
     """State that a forked child must not share with its parent, above all the sockets and the proposer name."""
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
-        self.forked = fork_detector()
         self.links = Links(addresses, timeout)
         listed = ",".join(link.address for link in self.links.members)
         configuration = hashlib.sha256(listed.encode()).hexdigest()[:16]
@@ -61,18 +61,12 @@ class QuorumRegister(BatchRegister):
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
         self.addresses, self.timeout = sorted(addresses), timeout
-        self._process = _ProcessState(self.addresses, timeout)
-        call_after_fork(self._local_state)
+        self._process = ProcessLocal(functools.partial(_ProcessState, self.addresses, timeout), keep_inherited=False)
 
     @property
     def configuration(self) -> str:
         """The hash of the server list, as stored in each cell."""
-        return self._process.setup.configuration
-
-    def _local_state(self) -> _ProcessState:
-        if self._process.forked():
-            self._process = _ProcessState(self.addresses, self.timeout)
-        return self._process
+        return self._process.get().setup.configuration
 
     def identity(self) -> str:
         """Return a random ID that lasts as long as a majority of servers keeps it."""
@@ -96,7 +90,7 @@ class QuorumRegister(BatchRegister):
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | StoreUnavailable | None]) -> None:
         """Run the swaps concurrently, then repair servers that missed them."""
-        local = self._local_state()
+        local = self._process.get()
         local.links.drain()
         done = _run(local.links, [(swap.name, self._swap(local.setup, swap)) for swap in swaps])
         written = [self._outcome(local, *result) for result in done]
@@ -147,7 +141,7 @@ class QuorumRegister(BatchRegister):
 
     def _read_settled(self, names: Sequence[str]) -> list[tuple[bytes, Version] | None]:
         """Return (value, version) for each name, or None where the register is empty."""
-        local = self._local_state()
+        local = self._process.get()
         found: dict[str, tuple[bytes, Version] | None] = {}
         seen = Counter[tuple[str, Ballot]]()
         for attempt in range(1, 4 * READS_BEFORE_SETTLING):
@@ -259,13 +253,13 @@ class QuorumRegister(BatchRegister):
 
     def snapshots(self, name: str) -> list[Response]:
         """Return each server's cell in the order of `addresses`, or `NO_RESPONSE` for an unresponsive server."""
-        local = self._local_state()
+        local = self._process.get()
         ((snapshots, _),) = _run(local.links, [(name, rules.read_all(local.setup))])
         return snapshots
 
     def refusals(self) -> list[str]:
         """Return each server's permanent error, or "" if it has none or was not reached recently."""
-        return [link.error if link.refused else "" for link in self._process.links.members]
+        return [link.error if link.refused else "" for link in self._process.get().links.members]
 
     def remembers(self, seconds: float) -> bool:
         """Return False: even if no server has lost data, a new lineage may have replaced the cell.
@@ -285,8 +279,8 @@ class QuorumRegister(BatchRegister):
 
     def close(self) -> None:
         """Close the sockets, if this process opened them."""
-        if not self._process.forked():
-            self._process.links.close()
+        if local := self._process.peek():
+            local.links.close()
 
     def _unavailable(self, local: _ProcessState, responses: Sequence[Response]) -> StoreUnavailable:
         links = local.links.members

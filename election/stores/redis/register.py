@@ -3,15 +3,16 @@
 redis-py also sends `CLIENT SETINFO`, and ignores the error if the ACL forbids it.
 """
 
+import functools
 import hashlib
 import inspect
 import math
 import re
 import secrets
 import ssl
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import methodcaller
 from typing import Any, TypeVar
 from urllib.parse import SplitResult, urlencode
 
@@ -22,8 +23,8 @@ from election.clock import SystemClock
 from election.errors import StoreUnavailable
 from election.record import MAX_CELL_BYTES
 from election.register import BatchRegister, Cell, Hints, Swap, lease_names, store_identity
-from election.runtime.forks import call_after_fork, fork_detector
-from election.stores.idle_connection import LastUse
+from election.runtime.forks import ProcessLocal
+from election.stores.connection_holder import ConnectionHolder
 from election.stores.notifications import HintListener, HintStream
 from election.stores.redis.server_state import RedisState, UnsuitableRedis, parse_state
 from election.stores.urls import check_unix_sockets, pop_timeout, pop_tls_files
@@ -74,52 +75,41 @@ T = TypeVar("T")
 
 
 class _Server:
-    """One connection to the server, guarded by a lock."""
+    """The commands that are sent to the server, over one connection per process."""
 
-    def __init__(self, settings: dict[str, Any], known: "_Server | None" = None) -> None:
+    def __init__(self, settings: dict[str, Any]) -> None:
         self._settings = settings
         self._timeout: float = settings["socket_timeout"]
         self._clock = SystemClock()
-        self._connection: Connection | None = None
-        self._last_use = LastUse()
-        self.forked = fork_detector()
-        self.lock = threading.Lock()
-        self.observed: tuple[RedisState, float] = known.observed if known else (RedisState("", b"", None), 0.0)
+        holder = functools.partial(ConnectionHolder[Connection], _is_readable, methodcaller("disconnect"))
+        self._holder = ProcessLocal(holder, keep_inherited=False)
+        self.observed: tuple[RedisState, float] = RedisState("", b"", None), 0.0
         """The server's state, and when it was first observed."""
 
     def use(self, work: Callable[..., T], *args: Any) -> T:
         """Return `work(*args)` under the lock, connecting if needed."""
-        with self.lock:
+        holder = self._holder.get()
+        with holder.lock:
             try:
-                if self._last_use.must_reconnect(self._is_readable):
-                    self.close()
-                if self._connection is None:
-                    self._connection = new_connection(self._settings)
-                    self._connection.connect()
+                holder.disconnect_if_dead()
+                if holder.connection is None:
+                    holder.connection = new_connection(self._settings)
+                    holder.connection.connect()
                     self.refresh_state()
                     self.pipeline([(b"SCRIPT", b"LOAD", SWAP_SCRIPT)])
                 return work(*args)
-            except BaseException:
-                # Includes Ctrl-C, since a response still in flight must not be mistaken for the next one, and error
-                # replies, since the server may have become a replica.
-                self.close()
+            except BaseException:  # includes error replies, since the server may have become a replica
+                holder.disconnect()
                 raise
 
-    def _is_readable(self) -> bool:
-        try:
-            return self._connection is not None and self._connection.can_read(0)
-        except _ERRORS:  # it was closed
-            return True
-
     def close(self) -> None:
-        """Close the connection. The next `use` reconnects."""
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            connection.disconnect()
+        """Close the connection, if this process opened it. The next `use` reconnects."""
+        if holder := self._holder.peek():
+            holder.close()
 
     def pipeline(self, commands: Sequence[tuple[bytes, ...]], answers: list[Any] | None = None) -> list[Any]:
         """Pipeline `commands` and return their responses, also appending each to `answers` as it arrives."""
-        connection = self._connection
+        connection = self._holder.get().connection
         assert connection is not None
         found: list[Any] = [] if answers is None else answers
         # The socket timeout applies to each response; this deadline bounds the whole pipeline.
@@ -142,7 +132,7 @@ class _Server:
             ]
         )
         if -1 in answers:
-            self.close()
+            self._holder.get().disconnect()
         return answers.count(1)
 
     def refresh_state(self) -> float:
@@ -160,7 +150,7 @@ class _Server:
         known = self.refresh_state()
         if generation == self.observed[0].generation:
             return known
-        self.close()
+        self._holder.get().disconnect()
         return -math.inf
 
     def ranges(self, names: Sequence[str], end: int) -> tuple[str, list[bytes]]:
@@ -189,7 +179,14 @@ class _Server:
                 else:
                     break
         if -1 in answers:
-            self.close()
+            self._holder.get().disconnect()
+
+
+def _is_readable(connection: Connection) -> bool:
+    try:
+        return connection.can_read(0)
+    except _ERRORS:  # it was closed
+        return True
 
 
 def new_connection(settings: dict[str, Any]) -> Connection:
@@ -215,17 +212,10 @@ class RedisRegister(BatchRegister):
         host, port = settings.get("host", "localhost"), settings.get("port", 6379)
         self.address: str = settings.get("path") or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         self._server = _Server(self._settings)
-        call_after_fork(self._reset_after_fork)
         self._listener = HintListener(lambda: _Subscription(self._settings))
-
-    def _reset_after_fork(self) -> None:
-        """Replace the connection after a fork: the socket is the parent's, and the lock may never be released."""
-        if self._server.forked():
-            self._server = _Server(self._settings, self._server)
 
     def _use(self, work: Callable[..., T], *args: Any) -> T:
         """Return `work(server, *args)`, translating errors to `StoreUnavailable`."""
-        self._reset_after_fork()
         server = self._server
         try:
             return server.use(work, server, *args)
@@ -306,9 +296,7 @@ class RedisRegister(BatchRegister):
     def close(self) -> None:
         """Close the connections, if this process opened them, and end all watches."""
         self._listener.close()
-        if not self._server.forked():
-            with self._server.lock:
-                self._server.close()
+        self._server.close()
 
 
 class _Subscription(HintStream):

@@ -11,27 +11,24 @@ import os
 import sqlite3
 import threading
 import weakref
-from collections.abc import Callable
-from typing import Protocol
+from typing import Any
 
-_files: weakref.WeakSet["ForkedFile"] = weakref.WeakSet()
+from election.runtime.forks import ProcessLocal
+from election.stores.connection_holder import ConnectionHolder
+
+_files: weakref.WeakSet[ProcessLocal[ConnectionHolder[Any]]] = weakref.WeakSet()
 _fork_lock = threading.RLock()
 _held_locks: list[threading.Lock] = []
 FORK_WAIT_SECONDS = 5.0
 """How long a fork waits for another thread to finish using a file."""
 
 
-class ForkedFile(Protocol):
-    """An object that uses its open SQLite file only while holding `_lock`."""
+def close_before_fork(file: ProcessLocal[ConnectionHolder[Any]]) -> None:
+    """Close the connection to an SQLite file whenever the process forks.
 
-    _lock: threading.Lock
-    _forked: Callable[[], bool]
-
-    def _close(self) -> None: ...
-
-
-def close_before_fork(file: ForkedFile) -> None:
-    """Close `file` whenever the process forks."""
+    If a fork skips the hooks or times out, the child inherits an open connection. SQLite forbids it even to close that,
+    so the `ProcessLocal` keeps it referenced.
+    """
     with _fork_lock:
         _files.add(file)
 
@@ -39,12 +36,11 @@ def close_before_fork(file: ForkedFile) -> None:
 def _before_fork() -> None:
     _fork_lock.acquire()
     for file in _files:
-        lock = file._lock
         # The timeout avoids a deadlock when a signal handler forks while this thread holds the lock.
-        if not file._forked() and lock.acquire(timeout=FORK_WAIT_SECONDS):
-            _held_locks.append(lock)
+        if (holder := file.peek()) and holder.lock.acquire(timeout=FORK_WAIT_SECONDS):
+            _held_locks.append(holder.lock)
             with contextlib.suppress(sqlite3.Error):
-                file._close()
+                holder.disconnect()
 
 
 def _after_fork() -> None:

@@ -12,16 +12,13 @@ such table and detects none of this.
 """
 
 import contextlib
-import ctypes
 import errno
 import math
 import os
 import re
 import secrets
 import sqlite3
-import struct
 import sys
-import threading
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -33,8 +30,10 @@ from election.clock import SystemClock, wall_ms
 from election.errors import BadPolicy, BadRecord, StoreUnavailable
 from election.record import MAX_CELL_BYTES, State, decode
 from election.register import Cell, FullRegister, lease_names, store_identity
-from election.runtime.forks import fork_detector
+from election.runtime.forks import ProcessLocal
+from election.stores.connection_holder import ConnectionHolder
 from election.stores.placeholders import check_path
+from election.stores.sqlite.files import birth_time, enable_full_sync, file_id
 from election.stores.sqlite.forks import close_before_fork
 from election.stores.sqlite.presence import WriterPresence
 
@@ -48,7 +47,6 @@ CREATE TABLE IF NOT EXISTS politics_clean_start (generation TEXT NOT NULL);
 # statement on every call to optimize for the pattern.
 _GENERATION_SQL = "(SELECT substr(CAST(name AS BLOB), 1, 99) FROM generation WHERE CAST(file AS TEXT) GLOB +?)"
 
-_AT_FDCWD, _STATX_BTIME = -100, 0x800
 _BIRTH_TIME_LAG_MS = 100
 """How far a file's birth time may lag the real time, because the kernel stamps it with its last tick."""
 
@@ -105,33 +103,23 @@ class SQLiteRegister(FullRegister):
             raise ValueError(f"there is no home directory to expand {os.fspath(path)!r}. Use an absolute path") from exc
         except FileNotFoundError as exc:
             raise ValueError("the working directory no longer exists. Use an absolute path") from exc
-        self._inherited_connections: list[sqlite3.Connection | None] = []
         self._presence = WriterPresence(self.path)
-        self._init_process_state()
-        close_before_fork(self)
-
-    def _init_process_state(self) -> None:
-        self._forked = fork_detector()
-        self._lock = threading.Lock()
-        self._db: sqlite3.Connection | None = None
+        self._holder = ProcessLocal(ConnectionHolder[sqlite3.Connection])
+        close_before_fork(self._holder)
         self._file_id: tuple[int, int] | None = None
         self._birth = self._generation = ""
 
     @contextlib.contextmanager
     def _open(self) -> Iterator[sqlite3.Connection]:
-        if self._forked():
-            # The connection is still open if `close_before_fork` missed the fork or timed out. SQLite forbids a child
-            # even to close an inherited connection, so keep it referenced. The old lock may be held by a lost thread.
-            self._inherited_connections.append(self._db)
-            self._init_process_state()
+        holder = self._holder.get()
         try:
-            with self._lock:
+            with holder.lock:
                 # Reopen a deleted or replaced file, or a leader would keep renewing where no other process can see it.
                 # Replacement between this check and the write is harmless: the lease is timed from before the check,
                 # so it expires no later than if the write had come first.
-                if self._db is not None and self._current_file_id() != self._file_id:
-                    self._close()
-                yield self._db or self._connect()
+                if holder.connection is not None and file_id(self.path) != self._file_id:
+                    holder.disconnect()
+                yield holder.connection or self._connect(holder)
         except (sqlite3.Error, OSError) as exc:
             denied = isinstance(exc, PermissionError)
             code = sqlite3.SQLITE_READONLY if denied else getattr(exc, "sqlite_errorcode", 0)
@@ -153,33 +141,33 @@ class SQLiteRegister(FullRegister):
             return self.path.is_dir() or not os.access(self.path.parent, os.W_OK | os.X_OK)
         return not {code, _primary_code(code)} & _TRANSIENT_CODES
 
-    def _connect(self) -> sqlite3.Connection:
+    def _connect(self, holder: ConnectionHolder[sqlite3.Connection]) -> sqlite3.Connection:
         # Owner-only permissions: any user who can read the file can lock it and block every election.
         for directory in reversed([parent for parent in self.path.parents if not parent.exists()]):
             directory.mkdir(0o700, exist_ok=True)
         self.path.touch(0o600)
-        self._file_id, self._birth = self._current_file_id(), _birth_time(self.path)
-        self._db = sqlite3.connect(
+        self._file_id, self._birth = file_id(self.path), birth_time(self.path)
+        db = holder.connection = sqlite3.connect(
             self.path, timeout=BUSY_TIMEOUT_SECONDS, isolation_level=None, check_same_thread=False
         )
         try:
             # Check before any write: SQLite finds the WAL by path, and would corrupt the new file's WAL.
-            if self._current_file_id() != self._file_id:
+            if file_id(self.path) != self._file_id:
                 raise OSError("it was replaced while being opened")
-            if self._db.execute("PRAGMA encoding").fetchone() != ("UTF-8",):  # strings are compared as bytes
+            if db.execute("PRAGMA encoding").fetchone() != ("UTF-8",):  # strings are compared as bytes
                 raise self._unavailable("its encoding is UTF-16. Use a different file", permanent=True)
             # This pragma ignores the busy timeout. A process that holds the lock is setting the same mode.
             with contextlib.suppress(sqlite3.OperationalError):
-                self._db.execute("PRAGMA journal_mode=WAL")
+                db.execute("PRAGMA journal_mode=WAL")
             # Sync every commit, or a power failure could undo a takeover and its fencing token would be reissued.
-            self._db.execute("PRAGMA synchronous=FULL")
-            enable_full_sync(self._db)
-            self._db.executescript(_SCHEMA)
-            self._load_generation(self._db)
+            db.execute("PRAGMA synchronous=FULL")
+            enable_full_sync(db)
+            db.executescript(_SCHEMA)
+            self._load_generation(db)
         except BaseException:
-            self._close()
+            holder.disconnect()
             raise
-        return self._db
+        return db
 
     def _load_generation(self, db: sqlite3.Connection) -> None:
         """Load the file's generation, starting a new one if the content is new or was copied.
@@ -226,19 +214,6 @@ class SQLiteRegister(FullRegister):
     @property
     def _inode(self) -> str:
         return ":".join(map(str, self._file_id or ()))
-
-    def _current_file_id(self) -> tuple[int, int] | None:
-        """Return the device and inode of the file now at the path, or None if it is missing."""
-        try:
-            stat = os.stat(self.path)
-        except FileNotFoundError:
-            return None
-        return stat.st_dev, stat.st_ino
-
-    def _close(self) -> None:
-        db, self._db = self._db, None
-        if db is not None:
-            db.close()
 
     def _select(self, columns: str, where: str, *values: Any) -> list[Any]:
         """Run a SELECT, and prefix each row with the generation in which it was read."""
@@ -376,9 +351,8 @@ class SQLiteRegister(FullRegister):
 
     def close(self) -> None:
         """Close the file, if this process opened it."""
-        if not self._forked():
-            with self._lock:
-                self._close()
+        if holder := self._holder.peek():
+            holder.close()
 
 
 @contextlib.contextmanager
@@ -415,29 +389,9 @@ def connect(parts: SplitResult, options: dict[str, str]) -> SQLiteRegister:
     return SQLiteRegister(path)
 
 
-def enable_full_sync(db: sqlite3.Connection) -> None:
-    """Make syncs flush the drive's write cache, which macOS does not do by default."""
-    db.execute("PRAGMA fullfsync = ON")
-    db.execute("PRAGMA checkpoint_fullfsync = ON")
-
-
 def _primary_code(code: int) -> int:
     """Return the primary result code of an extended SQLite result code."""
     return code & 0xFF
-
-
-def _birth_time(path: Path) -> str:
-    """Return a file's birth time (in seconds on Linux), or "" if it is unavailable."""
-    if born := getattr(os.stat(path), "st_birthtime_ns", None) or getattr(os.stat(path), "st_birthtime", None):
-        return str(born)
-    # `os.stat` has no birth time on Linux. In `struct statx`, `stx_mask` is at offset 0 and `stx_btime` at offset 80.
-    found = ctypes.create_string_buffer(256)
-    try:
-        failed = ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, found)
-    except (AttributeError, OSError, TypeError):
-        return ""
-    known = not failed and struct.unpack_from("=I", found)[0] & _STATX_BTIME
-    return "{}.{:09}".format(*struct.unpack_from("=qI", found, 80)) if known else ""
 
 
 def _parse_generation(raw: bytes | None) -> str:

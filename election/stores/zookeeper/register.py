@@ -61,14 +61,10 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
     def _execute(self, work: Callable[[ZooKeeperConnection], T], *, retry: bool = True) -> T:
         """Return `work(connection)`. With `retry`, retry on the other servers after a failure."""
-        if self._forked():
-            # The connection and its threads belong to the parent, and the inherited lock may never be released.
-            self._init_process_state()
-        with self._lock:
-            if self._connection and not self._connection.client.connected:
-                self._disconnect()
+        holder = self._holder.get()
+        with holder.lock:
             for remaining in reversed(range(len(self.endpoints) if retry else 1)):
-                connection = self._connection or self._connect()
+                connection = self._connected()
                 try:
                     with connection.errors():
                         result = work(connection)
@@ -76,11 +72,18 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                     self._highest_seen[name] = max(self._highest_seen[name], connection.client.last_zxid)
                     return result
                 except BaseException as exc:
-                    self._disconnect()
+                    holder.disconnect()
                     self._endpoint_index += 1
                     if not isinstance(exc, StoreUnavailable) or exc.permanent or not remaining:
                         raise
         raise AssertionError("no endpoints")
+
+    def _connected(self) -> ZooKeeperConnection:
+        """Return the connection, replacing it if it was lost. Call it under the lock."""
+        holder = self._holder.get()
+        if holder.connection and not holder.connection.client.connected:
+            holder.disconnect()
+        return holder.connection or self._connect()
 
     def _prepare(self, connection: ZooKeeperConnection) -> None:
         connection.open()
@@ -188,8 +191,8 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                     self._last_mzxid[swap.name] = results[1].mzxid
                 # The first operation of each transaction checks the generation.
                 generation_changed = generation_changed or is_missing(results[0])
-            if generation_changed:
-                self._disconnect()  # another client started a new generation, or the version is from an earlier one
+            if generation_changed:  # another client started a new generation, or the version is from an earlier one
+                self._holder.get().disconnect()
 
         self._execute(work, retry=False)
 
@@ -252,10 +255,8 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
     def _stream(self) -> "_WatchStream":
         # Share the main connection: by default ZooKeeper allows only 60 per client address.
-        with self._lock:
-            if self._connection and not self._connection.client.connected:
-                self._disconnect()
-            return _WatchStream(self._connection or self._connect(), self._path)
+        with self._holder.get().lock:
+            return _WatchStream(self._connected(), self._path)
 
 
 class _WatchStream:

@@ -251,11 +251,11 @@ def test_observation_continues_in_parent_and_child_after_a_fork() -> None:
 
     def child() -> bool:
         assert leader.attempt()
-        assert len(register._watches[NAME]) == 1  # the child's own term
+        assert len(register._process.get().watches[NAME]) == 1  # the child's own term
         return next(observation) is not None and observer.id != parent
 
     assert in_fork(child)
-    assert list(register._watches) == [NAME]
+    assert list(register._process.get().watches) == [NAME]
     with leader.campaign():
         assert next(observation) is not None
     record = look(register, NAME)
@@ -272,13 +272,13 @@ def test_inherited_candidate_subscribes_in_the_child() -> None:
     def child() -> bool:
         observation = candidate.observe()
         assert next(observation)
-        assert len(register._watches[NAME]) == 1
+        assert len(register._process.get().watches[NAME]) == 1
         record, version = read_record(register, NAME)
         assert record
         assert register.swap(NAME, replace(record, state=State.OPEN).encode(), version)
         assert next(observation) is None
         observation.close()  # type: ignore[attr-defined]
-        return NAME not in register._watches
+        return NAME not in register._process.get().watches
 
     assert in_fork(child)
     assert term.valid

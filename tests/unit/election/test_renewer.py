@@ -313,4 +313,5 @@ def test_released_locks_do_not_accumulate(hints: bool, monkeypatch: pytest.Monke
         gc.collect()
         assert len(terms) <= 1  # the last one, which is in `term`
         assert held.valid
-        assert len(renewer._renewals) + len(renewer._polls) + len(renewer._closing_hints) + len(store._watches) < 500
+        watches = store._process.get().watches
+        assert len(renewer._renewals) + len(renewer._polls) + len(renewer._closing_hints) + len(watches) < 500

@@ -338,9 +338,9 @@ def test_workers_can_share_a_register(old_memcached: Memcached, caplog: pytest.L
         terms[worker.group] = []
         worker.start(lambda term, mine=terms[worker.group]: mine.append(term) or term.lost.wait(60))
     until(lambda: all(terms.values()), "four leaders in one process")
-    socket = register._connection.socket
+    socket = register._holder.get().connection.socket
     workers[0].stop()
-    assert register._connection.socket is socket is not None
+    assert register._holder.get().connection.socket is socket is not None
     first, *others = [term for (term,) in terms.values()]
     assert not first.valid
     ends = [time.monotonic() + term.remaining() for term in others]

@@ -390,13 +390,13 @@ def test_standby_keeps_one_notification_stream() -> None:
     app.conf.update(politics_store=store, politics_group="beats", result_expires=None)
     beat = LeaderScheduler(app)
     with Candidate(store, "beats").campaign() as term:
-        held = len(store._watches["beats"])
+        held = len(store._process.get().watches["beats"])
         beat.tick()
-        assert len(store._watches["beats"]) == held + 1
+        assert len(store._process.get().watches["beats"]) == held + 1
         beat.tick()
-        assert len(store._watches["beats"]) == held + 1
+        assert len(store._process.get().watches["beats"]) == held + 1
         beat.close()
-        assert len(store._watches["beats"]) == held
+        assert len(store._process.get().watches["beats"]) == held
         assert term.valid
 
 
