@@ -8,7 +8,7 @@ import typer
 from discovery.errors import LoanLost, ServiceOnLoan
 from discovery.signals import SignalQueue
 from politics.cli.borrowed import loan_variables
-from politics.cli.common import ServersOption, print_error
+from politics.cli.common import print_error
 from politics.cli.durations import DURATION, duration
 from politics.cli.leased_command import (
     EXIT_LEASE_LOST,
@@ -18,13 +18,15 @@ from politics.cli.leased_command import (
     signals_to_handle,
 )
 from politics.cli.lock import EXIT_NOT_ACQUIRED
-from politics.cli.services import InterfaceOption, RingOption, SecretOption, StoreOption, UrlArgument, open_registry
-from politics.cli.tls import AuthorityOption, CertificateOption, KeyOption, tls_settings
+from politics.cli.options import CommandArgument, with_option_groups
+from politics.cli.registry import RegistryOptions, UrlArgument, open_registry
+from politics.cli.tls import ClientTLSOptions
 
 
+@with_option_groups
 def borrow(
     url: UrlArgument,
-    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND", help="The command to run.")],
+    command: CommandArgument,
     ttl: Annotated[
         float, typer.Option(help="How long the loan lasts without a renewal.", metavar=DURATION, parser=duration(0.1))
     ] = 10.0,
@@ -40,14 +42,9 @@ def borrow(
     holder: Annotated[
         str, typer.Option(metavar="NAME", help="The name that `politics services` shows.", show_default="HOST:PID")
     ] = "",
-    store: StoreOption = None,
-    servers: ServersOption = None,
-    ring: RingOption = None,
-    secret: SecretOption = "",
-    interface: InterfaceOption = None,
-    certificate: CertificateOption = None,
-    key: KeyOption = None,
-    authority: AuthorityOption = None,
+    *,
+    where: RegistryOptions,
+    tls: ClientTLSOptions,
 ) -> None:
     """Use a service exclusively.
 
@@ -68,8 +65,7 @@ def borrow(
     Example: politics borrow distributed://lab/Printer --wait 60 -- ./print_all
     """
     require_watchdog(f"use `with registry.borrow({url!r}):` in a Python program")
-    tls = tls_settings(certificate, key, authority)
-    with open_registry(store, servers, ring, secret, interface, tls=tls) as registry, notifying_systemd():
+    with open_registry(where, tls=tls.load()) as registry, notifying_systemd():
         loan, status = registry.borrow(url, ttl=ttl, timeout=wait, holder=holder), EXIT_LEASE_LOST
         try:
             with contextlib.suppress(LoanLost), loan, SignalQueue(*signals_to_handle()) as signals:

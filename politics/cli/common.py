@@ -8,7 +8,7 @@ import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from shlex import quote
-from typing import Annotated, Any
+from typing import Annotated, Any, NoReturn
 
 import tenacity
 import typer
@@ -159,7 +159,6 @@ StoreOption = Annotated[
         help="The lease store: memcached://host:port[,…], quorum+memcached://a,b,c, postgresql://…, mysql://…, "
         "redis://…, etcd://…, zookeeper://…, kubernetes://, sqlite:///path or memory://. "
         "Default: $POLITICS_STORE, or a per-user SQLite file.",
-        show_default=False,
     ),
 ]
 ServersOption = Annotated[
@@ -168,7 +167,6 @@ ServersOption = Annotated[
         "--servers",
         metavar="HOST:PORT",
         help="Use these memcached servers instead of --store. Repeatable or comma-separated.",
-        show_default=False,
     ),
 ]
 
@@ -267,3 +265,9 @@ def print_error(problem: object) -> None:
     """Print `politics: PROBLEM` to stderr, ignoring write errors."""
     with contextlib.suppress(OSError):
         err.print(wrapped(styled(("politics:", "red"), f" {problem}"), err))
+
+
+def fail(problem: object, status: int = 1) -> NoReturn:
+    """Print an error and exit with `status`."""
+    print_error(problem)
+    raise typer.Exit(status)

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from discovery.signals import SignalQueue
-from election import BadStoreURL
 from election.stores.install_hints import install_command
 from politics.cli.common import ServersOption, StoreOption, bind_error_reason, out, store_address
+from politics.cli.jobs import require_extra
 from politics.cli.logs import LogLevel, configure
 from politics.cli.readonly import existing_register
 from politics.runtime.systemd import ServiceManager
@@ -34,7 +34,7 @@ def dashboard(
     servers: ServersOption = None,
     database: Annotated[
         str | None,
-        typer.Option("--jobs", metavar="URL", help="The job database. Default: $POLITICS_JOBS.", show_default=False),
+        typer.Option("--jobs", metavar="URL", help="The job database. Default: $POLITICS_JOBS."),
     ] = None,
     host: Annotated[
         str, typer.Option(help="The address to bind. Use 0.0.0.0 for all interfaces.", metavar="ADDRESS")
@@ -45,7 +45,6 @@ def dashboard(
         typer.Option(
             metavar="NAME",
             help="Also accept this host name, e.g. behind a reverse proxy. Repeatable.",
-            show_default=False,
         ),
     ] = None,
     token: Annotated[
@@ -54,7 +53,6 @@ def dashboard(
             metavar="TEXT",
             envvar="POLITICS_TOKEN",
             help="Enable actions (resign, trigger, pause, retry) for users with this token. Default: read-only.",
-            show_default=False,
         ),
     ] = "",
 ) -> None:
@@ -123,9 +121,8 @@ def _open_job_admin(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":
     """Open the job database, if one is configured."""
     if not url:
         return None
-    try:
-        from politics.jobs.admin import JobAdmin
-        from politics.jobs.database import Database
-    except ModuleNotFoundError as exc:
-        raise BadStoreURL(f"--jobs needs the jobs extra ({exc}). Run: {install_command('jobs')}") from exc
+    require_extra("--jobs")
+    from politics.jobs.admin import JobAdmin
+    from politics.jobs.database import Database
+
     return JobAdmin(stack.enter_context(contextlib.closing(Database(url, create=False))))

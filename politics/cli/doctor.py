@@ -19,6 +19,7 @@ from election import LeasePolicy, Register
 from election.stores import address_of
 from politics.cli.common import ServersOption, StoreOption, err, open_store, out, styled, wrapped
 from politics.cli.durations import DURATION, duration
+from politics.cli.readonly import without_creating
 from politics.ops.doctor import clocks, findings, network_probe, probe
 from politics.ops.doctor.checks import check_store
 from politics.ops.doctor.findings import Finding, Level
@@ -42,7 +43,7 @@ def doctor(
     """Diagnose setup problems.
 
     Checks the store, the clocks, the network and the workers, and prints each finding with its fix. It takes about five
-    seconds. It changes no lease, but it creates a missing SQLite file or table, and writes test items to memcached.
+    seconds. It changes no lease and leaves no file, but it creates a missing SQL table and writes to memcached.
 
     Exits with 1 if the setup allows two leaders, or none.
 
@@ -59,16 +60,17 @@ def doctor(
         _discover_peers(register) as store_peers,
     ):
         (discovered, trouble), (peers, _) = network(), store_peers()
-        before = probe.read_held_leases(register, peers)
+        reader = without_creating(register)
+        before = probe.read_held_leases(reader, peers)
         mdns_hosts, all_hosts = ({peer.host for peer in item} - {socket.gethostname()} for item in (discovered, peers))
         measured = network_probe.measure_network(
             address_of(register), len(mdns_hosts), len(all_hosts - mdns_hosts), services=services.is_set()
         )
         found = [*check_host(probe.measure_host()), *check_network(measured)]
         found += check_store(register, configured, ttl, peers)
-        found += clocks.check_clocks([*clocks.compare(before, probe.read_held_leases(register, peers))])
-        found += findings.check_records(probe.unreadable(register, peers))
-        found += findings.check_peers(peers, probe.identities(register, peers), "" if peers else trouble)
+        found += clocks.check_clocks([*clocks.compare(before, probe.read_held_leases(reader, peers))])
+        found += findings.check_records(probe.unreadable(reader, peers))
+        found += findings.check_peers(peers, probe.identities(reader, peers), "" if peers else trouble)
     if as_json:
         out.print(json.dumps([dataclasses.asdict(item) for item in found]))
     else:

@@ -10,7 +10,8 @@ from election import ask_to_resign
 from election.cell import write_orders
 from election.record import State, check_name
 from politics.cli import SETTINGS
-from politics.cli.common import ServersOption, StoreOption, aligned, open_store, out, print_error, styled
+from politics.cli.common import ServersOption, StoreOption, aligned, fail, open_store, out, styled
+from politics.cli.options import JsonOption
 from politics.cli.readonly import existing_register
 from politics.cli.usage import Command, Group, split_help
 from politics.sharing.feeds.attempts import AttemptState
@@ -31,7 +32,7 @@ def list_(
     feed: FeedArgument,
     store: StoreOption = None,
     servers: ServersOption = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
+    as_json: JsonOption = False,
 ) -> None:
     """List the failed items of FEED.
 
@@ -76,8 +77,7 @@ def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption 
             write_orders(register, feed, lambda record: {**record.orders, RETRY_REQUEST_KEY: number}) if count else None
         )
         if record is None:
-            print_error(f"Feed {feed!r} has no dead-lettered items in this store")
-            raise typer.Exit(1)
+            fail(f"Feed {feed!r} has no dead-lettered items in this store")
         if record.state is State.HELD:
             ask_to_resign(register, feed)  # a new leader starts with the dead-lettered items
     when = "" if record.state is State.HELD else " when the feed next runs"

@@ -15,7 +15,15 @@ from election.durations import format_duration
 from election.record import Record, check_name, decode, is_usable, reject_newer_format
 from election.register import with_default_methods
 from election.removal import find_removable, remove
-from politics.cli.common import ServersOption, StoreOption, open_store, out, print_error, print_wrapped, store_options
+from politics.cli.common import (
+    ServersOption,
+    StoreOption,
+    fail,
+    open_store,
+    out,
+    print_wrapped,
+    store_options,
+)
 from politics.cli.durations import DURATION, duration
 from politics.ops.command.leases import is_unused
 from politics.ops.overview.control import retire, send_commands, suggest_group
@@ -86,8 +94,7 @@ def forget(
             _delete_history(register, group, yes=yes)
             return
         if cell is None:
-            print_error(f"No record of {group!r} in this store{suggest_group(register, group)}")
-            raise typer.Exit(1)
+            fail(f"No record of {group!r} in this store{suggest_group(register, group)}")
         if is_usable(group, cell.data):
             record = decode(group, cell.data)
             if (tick := read_note(record.note)) and tick_lead_ms(tick, wall_ms()):
@@ -102,8 +109,7 @@ def forget(
             _confirm(f"Replace the record of {group} with a vacant one?", "replace it")
         vacant = forget_record(register, group, newer=newer)
     if vacant is None:
-        print_error(f"Another process has already replaced the record of {group!r}")
-        raise typer.Exit(1)
+        fail(f"Another process has already replaced the record of {group!r}")
     print_wrapped("replaced: a live leader will rewrite its record; other candidates wait for one lease TTL")
     if vacant.fence:
         print_wrapped(f"the next fencing token will be larger than the old record's, {vacant.fence}")
@@ -122,8 +128,7 @@ def _retire(register: Register, group: str, record: Record, *, yes: bool) -> Non
         return
     if not is_job or lease_left(record, wall_ms() / 1000):
         why = f"{record} holds its lease. Stop its workers first" if is_job else "it is not a job or worker"
-        print_error(f"Cannot forget {group!r}: {why}")
-        raise typer.Exit(1)
+        fail(f"Cannot forget {group!r}: {why}")
     if not yes:
         _confirm(f"Stop monitoring {group}, and delete its run history?", "stop monitoring it")
     retire(register, group, record.fence)
@@ -164,10 +169,7 @@ def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) 
 def _forget_tick(register: Register, group: str, tick: Tick, where: str, *, yes: bool) -> None:
     """Make a group discard its last tick, which is in the future. `where` holds the store options, for the hint."""
     if wall_ms() < EARLIEST_VALID_CLOCK_MS:
-        print_error(
-            "This host's clock has not been set since boot, so it cannot tell which tick is wrong. Set the clock"
-        )
-        raise typer.Exit(1)
+        fail("This host's clock has not been set since boot, so it cannot tell which tick is wrong. Set the clock")
     left = format_duration(tick_lead_ms(tick, wall_ms()) / 1000)
     print_wrapped(f"the last tick of {group} is {format_instant(tick.passed)}, {left} ahead of this host's clock")
     if not yes:
@@ -180,8 +182,7 @@ def _forget_tick(register: Register, group: str, tick: Tick, where: str, *, yes:
 
 def _confirm(question: str, action: str) -> None:
     if not sys.stdin.isatty():
-        print_error(f"Cannot ask for confirmation without a terminal. Pass --yes to {action}")
-        raise typer.Exit(2)
+        fail(f"Cannot ask for confirmation without a terminal. Pass --yes to {action}", 2)
     try:
         answer = input(f"{question} [y/N]: ")
     except (EOFError, KeyboardInterrupt) as exc:

@@ -7,7 +7,7 @@ import typer
 
 from election.durations import format_duration
 from election.record import check_name
-from politics.cli.common import ServersOption, StoreOption, aligned, out, print_error
+from politics.cli.common import ServersOption, StoreOption, aligned, fail, out
 from politics.cli.readonly import existing_register
 from politics.ops.overview.control import suggest_group
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
@@ -47,8 +47,7 @@ def history(
         elif not unknown:
             out.print(f"no runs of {name} are recorded")
         if unknown:
-            print_error(f"No record of {name!r} in this store{suggest_group(register, name)}")
-            raise typer.Exit(1)
+            fail(f"No record of {name!r} in this store{suggest_group(register, name)}")
 
 
 def _print_table(runs: list[RunRecord], *, show_job: bool) -> None:

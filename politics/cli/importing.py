@@ -8,14 +8,36 @@ import logging
 import os
 import re
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 import typer
 
 from politics.cli.logs import reenable_logging
 
 log = logging.getLogger("politics")
+
+
+def import_target(target: str, is_valid: Callable[[object], bool], expected: str) -> Any:
+    """Import `path/to/file.py:NAME` or `package.module:NAME`, and return the object.
+
+    Raises:
+        typer.BadParameter: the target does not exist, or `is_valid` rejects it. `expected` describes a valid one.
+    """
+    location, _, name = target.rpartition(":")
+    if not location or not name.isidentifier():  # C:\jobs.py has a colon but no name
+        raise typer.BadParameter(
+            f"Invalid target {target!r}. Use path/to/file.py:NAME or package.module:NAME, where NAME is {expected}"
+        )
+    module = import_application(location)
+    found = getattr(module, name, None)
+    if is_valid(found):
+        return found
+    available = ", ".join(sorted(other for other, value in vars(module).items() if is_valid(value))) or "none"
+    problem = "does not exist" if found is None else f"is not {expected}"
+    raise typer.BadParameter(f"{name} in {location} {problem}. Available: {available}")
 
 
 def import_application(location: str) -> ModuleType:

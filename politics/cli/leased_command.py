@@ -14,7 +14,7 @@ import typer
 
 from discovery.signals import SignalQueue
 from election.clock import SystemClock
-from politics.cli.common import print_error
+from politics.cli.common import fail, print_error
 from politics.ops.command.process_group import RunningCommand, explain_start_error
 from politics.runtime.systemd import ServiceManager
 from politics.settings import service_manager
@@ -47,11 +47,15 @@ class Held(Protocol):
 def require_watchdog(alternative: str) -> None:
     """Exit with 126, suggesting `alternative`, if this platform cannot stop a command when its lease expires."""
     if not hasattr(os, "killpg"):
-        print_error(f"Windows has no process groups, so the command could outlive its lease. Instead, {alternative}")
-        raise typer.Exit(EXIT_NOT_EXECUTABLE)
+        fail(
+            f"Windows has no process groups, so the command could outlive its lease. Instead, {alternative}",
+            EXIT_NOT_EXECUTABLE,
+        )
     if getattr(sys, "frozen", False):  # e.g. PyInstaller, where `sys.executable` is not a Python interpreter
-        print_error(f"A frozen program has no Python interpreter to run the watchdog. Instead, {alternative}")
-        raise typer.Exit(EXIT_NOT_EXECUTABLE)
+        fail(
+            f"A frozen program has no Python interpreter to run the watchdog. Instead, {alternative}",
+            EXIT_NOT_EXECUTABLE,
+        )
 
 
 def signals_to_handle() -> Sequence[int]:

@@ -27,9 +27,10 @@ from election.locks.rules import LAST_HOLD_KEY
 from election.locks.waiting import WaitStrategy
 from election.record import Record
 from election.rules import View
-from politics.cli.common import ServersOption, StoreOption, open_store, pause, print_error
+from politics.cli.common import ServersOption, StoreOption, fail, open_store, pause, print_error
 from politics.cli.durations import DURATION, duration
 from politics.cli.leased_command import notifying_systemd, require_watchdog, run_while, signals_to_handle
+from politics.cli.options import CommandArgument, TtlOption
 from politics.ops.command.history import CommandRecorder
 from politics.ops.command.leases import (
     MAX_PERIOD_SECONDS,
@@ -84,7 +85,6 @@ HoldOption = Annotated[
         parser=parse_period,
         help="Hold the lock for at least this long, even if COMMAND exits sooner.",
         metavar=DURATION,
-        show_default=False,
     ),
 ]
 TimeLimitOption = Annotated[
@@ -102,7 +102,6 @@ OncePerOption = Annotated[
         parser=parse_period,
         help="Skip COMMAND if it already succeeded in this period, e.g. 1d.",
         metavar=DURATION,
-        show_default=False,
     ),
 ]
 PermitsOption = Annotated[
@@ -132,13 +131,10 @@ QuietOption = Annotated[
 
 def lock(
     name: Annotated[str, typer.Argument(metavar="NAME", help="The name of the lock.")],
-    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND", help="The command to run.")],
+    command: CommandArgument,
     store: StoreOption = None,
     servers: ServersOption = None,
-    ttl: Annotated[
-        float,
-        typer.Option(help="The lease TTL. Must match on all hosts.", metavar=DURATION, parser=duration()),
-    ] = 10.0,
+    ttl: TtlOption = 10.0,
     wait: WaitOption = None,
     store_timeout: StoreTimeoutOption = None,
     time_limit: TimeLimitOption = None,
@@ -267,8 +263,7 @@ def _acquire(wait_for: Callable[[], LeaseTerm], reason: Callable[[Exception], st
             print_error(text)
         raise typer.Exit(EXIT_SKIPPED if isinstance(exc, Skipped) else EXIT_NOT_ACQUIRED) from exc
     except StoreUnavailable as exc:
-        print_error(exc)
-        raise typer.Exit(EXIT_STORE_UNAVAILABLE) from exc
+        fail(exc, EXIT_STORE_UNAVAILABLE)
 
 
 class InterruptibleWait(WaitStrategy):

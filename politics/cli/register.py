@@ -13,23 +13,23 @@ from discovery import Registry
 from discovery.registry import ServiceURL
 from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS
 from discovery.signals import SignalQueue
-from politics.cli.common import ServersOption, open_store, print_error
+from politics.cli.common import open_store, print_error
 from politics.cli.durations import DURATION, duration
 from politics.cli.leased_command import notifying_systemd, require_watchdog, signals_to_handle, start_error
 from politics.cli.logs import LogLevel, configure
-from politics.cli.services import InterfaceOption
+from politics.cli.options import with_option_groups
+from politics.cli.registry import RegistryOptions
+from politics.cli.tls import ServerTLSOptions
 from politics.ops.command.process_group import RunningCommand, check_executable
-from politics.settings import interfaces
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
+@with_option_groups
 def register(
     service: Annotated[str, typer.Argument(metavar="SERVICE", help="The service's distributed://app/Service URL.")],
     url: Annotated[str, typer.Option("--url", metavar="URL", help="The address that lookups return.")],
-    command: Annotated[
-        list[str] | None, typer.Argument(metavar="-- COMMAND", help="The server to run.", show_default=False)
-    ] = None,
+    command: Annotated[list[str] | None, typer.Argument(metavar="-- COMMAND", help="The server to run.")] = None,
     shared: Annotated[bool, typer.Option("--shared", help="Allow several providers of this service.")] = False,
     device: Annotated[
         str | None, typer.Option(metavar="NAME", help="Register one device of a pool. Implies --shared.")
@@ -48,15 +48,9 @@ def register(
     check_timeout: Annotated[
         float, typer.Option(metavar=DURATION, help="The time limit for one health check.", parser=duration(0.01))
     ] = CHECK_TIMEOUT_SECONDS,
-    store: Annotated[str | None, typer.Option(metavar="URL", help="Announce in this store instead of mDNS.")] = None,
-    servers: ServersOption = None,
-    ring: Annotated[
-        str | None, typer.Option(metavar="HOST:PORT", help="Announce in this ring instead of mDNS.")
-    ] = None,
-    secret: Annotated[
-        str, typer.Option(envvar="POLITICS_SECRET", help="Sign the announcement with this secret.", show_default=False)
-    ] = "",
-    interface: InterfaceOption = None,
+    *,
+    where: RegistryOptions,
+    tls: ServerTLSOptions,
 ) -> None:
     """Register any server.
 
@@ -64,6 +58,8 @@ def register(
     to COMMAND. SIGTERM and SIGINT withdraw the service first.
 
     With --check, lookups skip the service until COMMAND is ready, and whenever the check fails.
+
+    The TLS options protect loans (`politics borrow`) and the connection to --ring, not the server itself.
 
     Exit status:
       COMMAND's own, or 128 + n if signal n killed it
@@ -79,8 +75,6 @@ def register(
         raise typer.BadParameter(f"Invalid SERVICE {service!r}. Use distributed://app/Service, and --meta for metadata")
     app, name = ServiceURL.parse(service)
     metadata = parse_metadata(meta or [])
-    if ring is not None and (store or servers):
-        raise typer.BadParameter("--ring cannot be combined with --store or --servers")
     if command:
         require_watchdog("start the server separately, and run `politics register` with --check")
         try:
@@ -89,8 +83,10 @@ def register(
             raise start_error(command, exc) from exc
     configure(LogLevel.INFO, as_json=False)
     with contextlib.ExitStack() as stack:
-        opened = stack.enter_context(open_store(store, servers)) if store or servers else None
-        registry = Registry(app, store=opened, ring=ring, secret=secret, interfaces=interface or interfaces())
+        store = stack.enter_context(open_store(where.store, where.servers)) if where.uses_store else None
+        registry = Registry(
+            app, store=store, ring=where.ring, secret=where.secret, interfaces=where.interfaces, tls=tls.load()
+        )
         stack.enter_context(registry).register(
             name,
             url=url,

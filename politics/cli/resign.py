@@ -12,6 +12,7 @@ from election.record import State
 from politics.cli.common import (
     ServersOption,
     StoreOption,
+    fail,
     open_store,
     pause,
     print_error,
@@ -53,10 +54,7 @@ def resign(
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
         leader = ask_to_resign(register, group)
         if leader is None:
-            print_error(
-                f"Group {group!r} has no leader{'' if look(register, group) else suggest_group(register, group)}"
-            )
-            raise typer.Exit(1)
+            fail(f"Group {group!r} has no leader{'' if look(register, group) else suggest_group(register, group)}")
         print_wrapped(f"asked {leader} to hand over {group} …")
         end = now() + timeout
         while now() < end:
@@ -65,5 +63,4 @@ def resign(
                 print_wrapped(f"{leader} has handed over")
                 return
             pause(signals, POLL_SECONDS)
-        print_error(f"{leader} has not handed over within {timeout:g} s. It remains leader while it renews its lease")
-        raise typer.Exit(1)
+        fail(f"{leader} has not handed over within {timeout:g} s. It remains leader while it renews its lease")

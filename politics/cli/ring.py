@@ -3,7 +3,6 @@
 import json
 import signal
 import threading
-from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -17,11 +16,13 @@ from discovery.rings import ANY_SERVICE, BROADCAST, PORT, RingFinger, RingServer
 from discovery.rings.registration import services_in
 from discovery.signals import SignalQueue
 from discovery.tuples.requests import EventStream
-from politics.cli.common import bind_error_reason, out, print_error, print_wrapped
+from politics.cli.common import bind_error_reason, fail, out, print_wrapped
 from politics.cli.leased_command import notifying_systemd
-from politics.cli.tls import pem_option
+from politics.cli.options import with_option_groups
+from politics.cli.tls import ServerTLSOptions
 
 
+@with_option_groups
 def ring(
     port: Annotated[int, typer.Option(help="The ring's port. 0 picks a free one.")] = PORT,
     host: Annotated[
@@ -29,7 +30,6 @@ def ring(
         typer.Option(
             metavar="HOST[:PORT]",
             help="The address to bind (default: all). With --list, a host to query; repeatable.",
-            show_default=False,
         ),
     ] = None,
     verbose: Annotated[bool, typer.Option("--verbose", help="Print services as they are added and removed.")] = False,
@@ -41,11 +41,8 @@ def ring(
             metavar="RULES", help='Access rules, e.g. "deny all allow 192.0.2.0/24".', show_default="allow all"
         ),
     ] = "",
-    certificate: Annotated[Path | None, pem_option("Enable TLS with this certificate. Requires --key.")] = None,
-    key: Annotated[Path | None, pem_option("The certificate's private key.")] = None,
-    authority: Annotated[
-        Path | None, pem_option("Require client certificates signed by this CA. With --list, the CA to trust.")
-    ] = None,
+    *,
+    files: ServerTLSOptions,
 ) -> None:
     """Serve a tuple space.
 
@@ -60,7 +57,7 @@ def ring(
         raise typer.BadParameter(f"--port {port} is not a port. Use 0 to 65535")
     if as_json and not listing:
         raise typer.BadParameter("--json requires --list")
-    tls = TLS(certificate, key, authority) if certificate or authority else None
+    tls = TLS(files.certificate, files.key, files.authority) if files.certificate or files.authority else None
     try:
         if listing:
             with Client(tls=tls) as client:
@@ -74,11 +71,9 @@ def ring(
     except (BadAccessRule, ValueError) as exc:
         raise typer.BadParameter(str(exc)) from exc
     except DiscoveryError as exc:
-        print_error(exc)
-        raise typer.Exit(1) from exc
+        fail(exc)
     except OSError as exc:
-        print_error(f"Cannot listen on port {port} of {host[0] if host else 'this host'}: {bind_error_reason(exc)}")
-        raise typer.Exit(1) from exc
+        fail(f"Cannot listen on port {port} of {host[0] if host else 'this host'}: {bind_error_reason(exc)}")
 
 
 def serve(server: RingServer, verbose: bool) -> None:

@@ -1,29 +1,31 @@
 """`politics run`: run workers in the foreground."""
 
 import contextlib
+import dataclasses
 import inspect
-import logging
 import traceback
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
 from typing import Annotated, Any, TypeVar, cast, get_type_hints
 
 import typer
 
 from election import ElectionError, Event
 from election.events import OnEvent
-from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
+from politics import Retry, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics._compat.subclasses import calls_super
-from politics.cli.common import ServersOption, StoreOption, join_servers, print_error
+from politics.cli.common import ServersOption, StoreOption, fail, join_servers
 from politics.cli.durations import DURATION, duration
-from politics.cli.importing import import_application
+from politics.cli.importing import import_target
 from politics.cli.logs import LogLevel, configure
+from politics.cli.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
+from politics.cli.options import LogJsonOption
 from politics.runtime.validation import trim_traceback
 from politics.sharding.balance import shard_lease_name
 from politics.worker import process_all
+from politics.worker.attempts import MAX_RETRIES
 from politics.worker.options import CLI_OPTIONS, WorkerOptions
 from politics.worker.token_worker import GroupWorker
-
-log = logging.getLogger("politics")
 
 F = TypeVar("F", bound=Callable[..., object])
 Runnable = GroupWorker[Any] | ShardWorker | Scheduler
@@ -45,24 +47,6 @@ LogLevelOption = Annotated[
         metavar="debug|info|warning|error",
         case_sensitive=False,
         show_default="info",
-    ),
-]
-MetricsPortOption = Annotated[
-    int | None,
-    typer.Option(
-        help="Serve /metrics (Prometheus), /healthz, /readyz and /leader on this port. 0 picks a free one.",
-        metavar="PORT",
-        min=0,
-        max=65535,
-        show_default="none",
-    ),
-]
-MetricsHostOption = Annotated[
-    str,
-    typer.Option(
-        help="The address to bind for metrics. Use 0.0.0.0 for all interfaces.",
-        metavar="ADDRESS",
-        show_default="127.0.0.1",
     ),
 ]
 
@@ -96,8 +80,27 @@ def run(
     targets: Targets,
     store: StoreOption = None,
     servers: ServersOption = None,
+    retries: Annotated[
+        int | None,
+        typer.Option(
+            help="Retry a failed run up to N times, then give up.",
+            metavar="N",
+            min=0,
+            max=MAX_RETRIES,
+            show_default="from the class",
+        ),
+    ] = None,
+    backoff: Annotated[
+        float | None,
+        typer.Option(
+            help="The delay before the first retry. It doubles each time.",
+            metavar=DURATION,
+            parser=duration(),
+            show_default="from the class, or 60",
+        ),
+    ] = None,
     log_level: LogLevelOption = LogLevel.INFO,
-    log_json: Annotated[bool, typer.Option("--log-json", help="Log one JSON object per line.")] = False,
+    log_json: LogJsonOption = False,
     metrics_port: MetricsPortOption = None,
     metrics_host: MetricsHostOption = "127.0.0.1",
     **settings: Any,
@@ -122,7 +125,13 @@ def run(
     configure(log_level, as_json=log_json)
     if settings.get("group") is not None and len(targets) > 1:
         raise typer.BadParameter("--group cannot be used with several targets. Set `group` in each class")
-    settings_given = {"store": store, "servers": join_servers(servers), **settings}
+    settings_given = {
+        "store": store,
+        "servers": join_servers(servers),
+        "retries": retries,
+        "backoff": backoff,
+        **settings,
+    }
     options = {name: value for name, value in settings_given.items() if value is not None}
     workers = _make_all(targets, options)
     with contextlib.nullcontext() if metrics_port is None else _serve(workers, metrics_host, metrics_port):
@@ -166,7 +175,7 @@ def _make(found: type[GroupWorker[Any] | ShardWorker] | Scheduler, target: str, 
         typer.BadParameter: the target does not support one of the options.
     """
     if isinstance(found, type) and issubclass(found, GroupWorker):
-        return found(**options)
+        return found(**_with_retry(options, found.on_error))
     known = inspect.signature(ShardWorker if isinstance(found, type) else found.configure).parameters
     for name in options.keys() - known:
         what = "ShardWorker" if isinstance(found, type) else "Scheduler. Set it in the code"
@@ -177,27 +186,28 @@ def _make(found: type[GroupWorker[Any] | ShardWorker] | Scheduler, target: str, 
     return found
 
 
-@contextlib.contextmanager
-def _serve(workers: list[Runnable], host: str, port: int) -> Iterator[None]:
-    """Serve the workers' metrics until the block exits."""
-    try:
-        from politics.metrics import MetricFamilies, Metrics, serve
-    except ModuleNotFoundError as exc:
-        raise typer.BadParameter(f"--metrics-port: {exc}") from exc
+def _with_retry(options: dict[str, Any], on_error: object) -> dict[str, Any]:
+    """Replace the options `retries` and `backoff` with a `Retry`. The class's `on_error` supplies a missing one."""
+    limits = {name: options[name] for name in ("retries", "backoff") if name in options}
+    if not limits:
+        return options
+    if options.get("on_error", "retry") != "retry":
+        raise typer.BadParameter(f"--retries and --backoff cannot be combined with --on-error {options['on_error']}")
+    retry = dataclasses.replace(on_error if isinstance(on_error, Retry) else Retry(), **limits)
+    return {name: value for name, value in options.items() if name not in limits} | {"on_error": retry}
+
+
+def _serve(workers: list[Runnable], host: str, port: int) -> AbstractContextManager[None]:
+    """Serve the workers' metrics in a `with` block."""
+    require_metrics_extra()
+    from politics.metrics import MetricFamilies, Metrics
+
     families, by_lease = MetricFamilies(), dict[str, Metrics]()
     for worker in workers:
         by_lease.update((name, Metrics(name, families)) for name in leases_of(worker))
         _subscribe(lambda event: by_lease[event.group].see(event), worker)
-    with contextlib.ExitStack() as stack:
-        try:
-            found = stack.enter_context(
-                serve(list(by_lease.values()), host, port, lambda: all(w.running for w in workers))
-            )
-        except OSError as exc:
-            where = f"--metrics-host {host} --metrics-port {port}"
-            raise typer.BadParameter(f"Cannot listen on {where}: {exc.strerror}") from exc
-        log.info("%s: metrics on port %d of %s", ", ".join(worker.group for worker in workers), found, host)
-        yield
+    subject = ", ".join(worker.group for worker in workers)
+    return serve_metrics(subject, [*by_lease.values()], host, port, lambda: all(w.running for w in workers))
 
 
 def _subscribe(see: OnEvent, worker: Runnable) -> None:
@@ -220,29 +230,13 @@ def reporting_user_errors(target: str, what: str = "cannot be loaded") -> Iterat
         raise
     except Exception as exc:
         traceback.print_exception(trim_traceback(exc))
-        print_error(f"{target} {what}: {type(exc).__name__}: {exc}")
-        raise typer.Exit(1) from exc
+        fail(f"{target} {what}: {type(exc).__name__}: {exc}")
 
 
 def load(target: str) -> type[GroupWorker[Any] | ShardWorker] | Scheduler:
-    """Import and return the worker class or scheduler that `target` names.
-
-    Raises:
-        typer.BadParameter: the target does not exist, or is neither of these.
-    """
-    location, _, name = target.rpartition(":")
-    if not location or not name.isidentifier():  # C:\jobs.py has a colon but no class name
-        raise typer.BadParameter(
-            f"Invalid target {target!r}. Use path/to/file.py:NAME or package.module:NAME, where NAME is a worker class "
-            "(mailer.py:Mailer) or a Scheduler (shop.py:jobs)"
-        )
-    module = import_application(location)
-    found = getattr(module, name, None)
-    if _is_runnable(found):
-        return cast(type[GroupWorker[Any] | ShardWorker] | Scheduler, found)
-    available = [other for other, value in vars(module).items() if _is_runnable(value)]
-    what = "does not exist" if found is None else "is not a worker class (such as a TokenWorker) or a Scheduler"
-    raise typer.BadParameter(f"{name} in {location} {what}. Available: {', '.join(sorted(available)) or 'none'}")
+    """Import and return the worker class or scheduler that `target` names, or raise `typer.BadParameter`."""
+    found = import_target(target, _is_runnable, "a worker class (such as a TokenWorker) or a Scheduler")
+    return cast(type[GroupWorker[Any] | ShardWorker] | Scheduler, found)
 
 
 def _is_runnable(found: object) -> bool:

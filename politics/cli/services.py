@@ -4,7 +4,6 @@ import contextlib
 import json
 import signal
 import threading
-from collections.abc import Iterator
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Annotated, Any
@@ -14,78 +13,39 @@ import typer
 
 from discovery import Registry
 from discovery.registry import ProviderWatch
-from discovery.registry.protection import Protection
-from discovery.remote import TLS, Client, Proxy, RemoteStream, Unknown, address_of
+from discovery.remote import Proxy, RemoteStream, Unknown, address_of
 from discovery.remote.address import SCHEME
-from discovery.rings import RingFinger
 from discovery.signals import SignalQueue
 from election.durations import format_duration
 from politics.cli.borrowed import borrowed_address
-from politics.cli.common import ServersOption, out, print_error, print_wrapped
+from politics.cli.common import fail, out, print_error, print_wrapped
 from politics.cli.dnssd import list_type
 from politics.cli.durations import DURATION, duration
-from politics.cli.readonly import existing_register
-from politics.cli.tls import AuthorityOption, CertificateOption, KeyOption, tls_settings
+from politics.cli.options import with_option_groups
+from politics.cli.registry import RegistryOptions, UrlArgument, open_registry
+from politics.cli.tls import ClientTLSOptions
 from politics.ops.overview.services import describe_service
-from politics.settings import interfaces
 
 BROWSE_SECONDS = 1.0
 """Long enough for every service on the network to respond."""
 
-RingOption = Annotated[
-    str | None,
-    typer.Option("--ring", metavar="HOST:PORT", help="Query this ring instead of mDNS.", show_default=False),
-]
-StoreOption = Annotated[
-    str | None,
-    typer.Option(
-        "--store",
-        metavar="URL",
-        help="Query this store instead of mDNS, for services that use Registry(store=...).",
-        show_default=False,
-    ),
-]
-SecretOption = Annotated[
-    str,
-    typer.Option(
-        "--secret",
-        envvar="POLITICS_SECRET",
-        help="Ignore announcements that are not signed with this secret.",
-        show_default=False,
-    ),
-]
-InterfaceOption = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--interface",
-        metavar="ADDRESS",
-        help="Use this interface (name, network or address). Repeatable. Default: $POLITICS_INTERFACES, or all.",
-        show_default=False,
-    ),
-]
 TimeoutOption = Annotated[
     float, typer.Option("--timeout", metavar=DURATION, help="How long to search for the service.", parser=duration())
 ]
-UrlArgument = Annotated[
-    str,
-    typer.Argument(metavar="URL", help="distributed://app/Service, or just the name. ?KEY=VALUE filters by metadata."),
-]
 
 
+@with_option_groups
 def services(
     watch: Annotated[bool, typer.Option("--watch", help="Print changes until Ctrl-C.")] = False,
     as_json: Annotated[
         bool, typer.Option("--json", help="Print a JSON array, or with --watch one object per line.")
     ] = False,
-    store: StoreOption = None,
-    servers: ServersOption = None,
-    ring: RingOption = None,
-    secret: SecretOption = "",
-    interface: InterfaceOption = None,
     service_type: Annotated[
         str | None,
         typer.Option("--type", metavar="TYPE", help="List standard DNS-SD services instead, e.g. _http._tcp."),
     ] = None,
+    *,
+    where: RegistryOptions,
 ) -> None:
     """List services.
 
@@ -94,11 +54,11 @@ def services(
     With --type it lists any mDNS service of that type, with its addresses, port and TXT record. These are not signed.
     """
     if service_type is not None:
-        if watch or store or servers or ring:
+        if watch or where.uses_store or where.ring:
             raise typer.BadParameter("--type cannot be combined with --watch, --store, --servers or --ring")
-        list_type(service_type, interface or interfaces(), as_json=as_json)
+        list_type(service_type, where.interfaces, as_json=as_json)
         return
-    with open_registry(store, servers, ring, secret, interface) as registry:
+    with open_registry(where) as registry:
         registry.start()
         if watch:
             with SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
@@ -110,38 +70,34 @@ def services(
         rows = [describe_service(provider) for provider in registry.providers(loans=True)]
     if as_json:
         out.print(json.dumps(rows))
+    elif rows:
+        print_services(rows)
     else:
-        for row in rows:
-            url, *rest = cells(row)
-            out.print(url)
-            print_wrapped(f"  {'  '.join(rest)}", 4)
-        if not rows:
-            out.print("no services")
-            if not (store or servers or ring):
-                print_error(
-                    "Only mDNS was searched. Add --store for services that use Registry(store=...), "
-                    "or check multicast with `politics doctor`"
-                )
+        out.print("no services")
+        if not (where.uses_store or where.ring):
+            print_error(
+                "Only mDNS was searched. Add --store for services that use Registry(store=...), "
+                "or check multicast with `politics doctor`"
+            )
 
 
+@with_option_groups
 def lookup(
     url: UrlArgument,
     timeout: TimeoutOption = BROWSE_SECONDS,
-    store: StoreOption = None,
-    servers: ServersOption = None,
-    ring: RingOption = None,
-    secret: SecretOption = "",
-    interface: InterfaceOption = None,
+    *,
+    where: RegistryOptions,
 ) -> None:
     """Print a service's address.
 
     Exits with 1 if the service is not found, unhealthy or on loan.
     """
-    with open_registry(store, servers, ring, secret, interface) as registry:
+    with open_registry(where) as registry:
         found = find(registry, url, timeout)
     out.print(str(address_of(found)) if isinstance(found, Proxy) else found)
 
 
+@with_option_groups
 def call(
     url: UrlArgument,
     method: Annotated[str, typer.Argument(metavar="METHOD", help="A public method of the service.")],
@@ -160,14 +116,9 @@ def call(
             show_default="none while the provider is alive",
         ),
     ] = None,
-    store: StoreOption = None,
-    servers: ServersOption = None,
-    ring: RingOption = None,
-    secret: SecretOption = "",
-    interface: InterfaceOption = None,
-    certificate: CertificateOption = None,
-    key: KeyOption = None,
-    authority: AuthorityOption = None,
+    *,
+    where: RegistryOptions,
+    tls: ClientTLSOptions,
 ) -> None:
     """Call a service's method.
 
@@ -176,52 +127,28 @@ def call(
     Example: politics call distributed://shop/Stock count '"apples"' 3
     """
     values = [parse_argument(value) for value in arguments or []]
-    tls = tls_settings(certificate, key, authority)
-    with open_registry(store, servers, ring, secret, interface, within, tls=tls) as registry:
+    with open_registry(where, within, tls.load()) as registry:
         found = find(registry, url, timeout)
         if not isinstance(found, Proxy):
-            print_error(f"Cannot call {url}: it is a plain address ({found}), not a remote object")
-            raise typer.Exit(1)
+            fail(f"Cannot call {url}: it is a plain address ({found}), not a remote object")
         try:
             # `getattr` would also find the proxy's own attributes, such as `__class__`.
             result = type(found).__getattr__(found, method)(*values)
             for value in result if isinstance(result, RemoteStream) else [result]:
                 out.print(format_result(value))
         except Exception as exc:  # the remote method can raise anything
-            print_error(f"{type(exc).__name__}: {exc}")
-            raise typer.Exit(1) from exc
+            fail(f"{type(exc).__name__}: {exc}")
 
 
-@contextlib.contextmanager
-def open_registry(
-    store: str | None,
-    servers: list[str] | None,
-    ring: str | None,
-    secret: str,
-    interface: list[str] | None,
-    timeout: float | None = None,
-    tls: TLS | None = None,
-) -> Iterator[Registry]:
-    """Open a registry, first checking that the given store or ring is reachable.
-
-    Raises:
-        RingNotFound: the ring did not respond within two seconds.
-        StoreUnavailable: the store is unreachable.
-    """
-    if ring is not None:
-        if store or servers:
-            raise typer.BadParameter("--ring cannot be combined with --store or --servers")
-        with Client(tls=tls, shared_key=Protection(None, secret, None, tls).ring_key) as client:
-            RingFinger([ring], client=client).lookup_ring_any(2.0)
-    with contextlib.ExitStack() as stack:
-        register = stack.enter_context(existing_register(store, servers)) if store or servers else None
-        if register:
-            register.identity()
-        registry = Registry(
-            store=register, ring=ring, secret=secret, interfaces=interface or interfaces(), timeout=timeout, tls=tls
-        )
-        stack.callback(registry.close)
-        yield registry  # it starts on first use, so calling a borrowed address needs no discovery
+def print_services(rows: list[dict[str, Any]]) -> None:
+    """Print each service's URL once, with its providers below it."""
+    by_url: dict[str, list[dict[str, Any]]] = {}
+    for row in rows:
+        by_url.setdefault(row["url"], []).append(row)
+    for url, providers in by_url.items():
+        out.print(url)
+        for row in providers:
+            print_wrapped(f"  {'  '.join(cells(row))}", 4)
 
 
 def print_changes(watch: ProviderWatch, as_json: bool, signals: SignalQueue) -> None:
@@ -234,7 +161,7 @@ def print_changes(watch: ProviderWatch, as_json: bool, signals: SignalQueue) -> 
             if as_json:
                 out.print(json.dumps(row))
             else:
-                print_wrapped("  ".join([change.kind, *cells(row)]), 4)
+                print_wrapped("  ".join([change.kind, row["url"], *cells(row)]), 4)
     signals.put(0)
 
 
@@ -290,7 +217,7 @@ def as_json(value: Any) -> Any:
 
 
 def cells(row: dict[str, Any]) -> list[str]:
-    """Return a service's cells. The description comes last because it may be long."""
+    """Return a provider's cells. The description comes last because it may be long."""
     details = [
         row["unhealthy"] and f"unhealthy ({row['unhealthy']})",
         row["device"] and f"device {row['device']}",
@@ -299,7 +226,7 @@ def cells(row: dict[str, Any]) -> list[str]:
         *(f"{key}={value}" for key, value in row["metadata"].items()),
         row["description"],
     ]
-    return [row["url"], row["address"], *filter(None, details)]
+    return [row["address"], *filter(None, details)]
 
 
 def describe_loan(row: dict[str, Any]) -> str:

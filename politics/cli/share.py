@@ -10,10 +10,10 @@ from typing import Annotated, Any
 import typer
 
 from politics.cli.common import ServersOption, StoreOption, join_servers
-from politics.cli.durations import DURATION, duration
 from politics.cli.importing import import_application
 from politics.cli.leased_command import notifying_systemd
 from politics.cli.logs import LogLevel, configure
+from politics.cli.options import TtlOption
 from politics.cli.run import LogLevelOption, reporting_user_errors
 from politics.leading.shared import Shared
 from politics.runtime.validation import check_plain_callables
@@ -29,10 +29,7 @@ def share(
     ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
-    ttl: Annotated[
-        float,
-        typer.Option(help="The lease TTL. Must match on all hosts.", metavar=DURATION, parser=duration()),
-    ] = 10.0,
+    ttl: TtlOption = 10.0,
     log_level: LogLevelOption = LogLevel.INFO,
 ) -> None:
     """Share a Python object.

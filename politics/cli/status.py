@@ -4,33 +4,25 @@ import contextlib
 import json
 import math
 import os
-import signal
 import time
 from collections.abc import Callable, Iterator
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
-from rich.live import Live
 from rich.text import Text
 
 from discovery.errors import MulticastUnavailable
-from discovery.signals import SignalQueue
 from election import BadStoreURL, Register, StoreUnavailable, open_register
 from election.record import check_name
 from politics.cli.check import POLL_SECONDS, RECHECK_SECONDS, check, exit_with
-from politics.cli.common import (
-    ServersOption,
-    StoreOption,
-    out,
-    pause,
-    print_error,
-    store_address,
-)
+from politics.cli.common import ServersOption, StoreOption, out, print_error, store_address
 from politics.cli.durations import DURATION
 from politics.cli.lock import parse_period
+from politics.cli.options import WatchOption
 from politics.cli.readonly import existing_register, without_creating
+from politics.cli.refresh import refresh_forever
 from politics.cli.status_view import render_status, render_to_fit
-from politics.ops.overview.announced import STORE, from_announcements, is_announced, with_prefix_in_group
+from politics.ops.overview.announced import STORE, Row, from_announcements, is_announced, with_prefix_in_group
 from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.health_check import Status
 from politics.ops.overview.row import INTERNAL_KEYS
@@ -51,7 +43,7 @@ def status(
     ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
-    watch: Annotated[bool, typer.Option("--watch", help="Refresh every second until Ctrl-C.")] = False,
+    watch: WatchOption = False,
     wide: Annotated[
         bool, typer.Option("--wide", help="Also show fencing tokens, renewal times and each member's store.")
     ] = False,
@@ -114,42 +106,42 @@ def status(
         check(open_rows, groups, "" if named else f"({explain_default_store()}: add --store)", ran_within)
     if ran_within:
         raise typer.BadParameter("--ran-within requires --check")
-    with open_rows() as rows:
-        history, live = History(), watch and not as_json and out.is_live
+    with open_rows() as poller:
+        history = History()
 
-        def show(recheck_seconds: float = 0.0) -> Text | str:
-            found, until = rows.poll(), time.monotonic() + recheck_seconds
-            while time.monotonic() < until and any(row["state"] == "silent" for row in found):
-                history.update(found, rows.now)  # it may only be clock skew: wait for a renewal
+        def poll(recheck_seconds: float = 0.0) -> list[Row]:
+            rows, until = poller.poll(), time.monotonic() + recheck_seconds
+            while time.monotonic() < until and any(row["state"] == "silent" for row in rows):
+                history.update(rows, poller.now)  # it may only be clock skew: wait for a renewal
                 time.sleep(POLL_SECONDS)
-                found = rows.poll()
-            found = [rows.with_suggestion(row if configured else from_announcements(row)) for row in found]
-            found = [rows.with_last_success(row) for row in found]
-            if as_json:
-                return json.dumps([json_row(row) for row in found])
-            history.update([row for row in found if not is_announced(row)], rows.now)
-            nothing = not configured and all(row["state"] == "unknown" and "similar" not in row for row in found)
-            view = found, rows.hint or (NOTHING_FOUND if nothing else ""), history.open_incidents(rows.now)
-            return render_to_fit(*view, wide=wide) if live else render_status(*view, wide=wide)
+                rows = poller.poll()
+            rows = [poller.with_suggestion(row if configured else from_announcements(row)) for row in rows]
+            return [poller.with_last_success(row) for row in rows]
 
-        first = show(0.0 if watch else RECHECK_SECONDS)
-        if rows.error:
-            print_error(rows.error)
-        if not watch:
-            out.print(first)
-            raise typer.Exit(rows.status)
-        # Poll even if the store sends change notifications, because the remaining lease time keeps changing.
-        # Ctrl-C interrupts a poll. SIGTERM is handled between polls, so that the cursor is restored.
-        with SignalQueue(signal.SIGTERM) as signals:
-            if not live:
-                out.print(first)
-                while True:
-                    pause(signals, 1.0)
-                    out.print(show())
-            with Live(first, console=out, auto_refresh=False) as display:
-                while True:
-                    pause(signals, 1.0)
-                    display.update(show(), refresh=True)
+        def render(rows: list[Row]) -> Text | str:
+            if as_json:
+                return json.dumps([json_row(row) for row in rows])
+            history.update([row for row in rows if not is_announced(row)], poller.now)
+            nothing = not configured and all(row["state"] == "unknown" and "similar" not in row for row in rows)
+            notes = [*(store_errors(rows) if watch else ()), poller.hint or (NOTHING_FOUND if nothing else "")]
+            view = render_to_fit if watch and out.is_live else render_status
+            return view(rows, notes, history.open_incidents(poller.now), wide=wide)
+
+        rows = poll(0.0 if watch else RECHECK_SECONDS)
+        if watch:
+            if poller.error and (as_json or poller.error not in store_errors(rows)):  # else it is below the table
+                print_error(poller.error)
+            # Poll even if the store sends change notifications, because the remaining lease time keeps changing.
+            refresh_forever(render(rows), lambda: render(poll()))
+        out.print(render(rows))
+        for error in dict.fromkeys(filter(None, [*store_errors(rows), poller.error])):
+            print_error(error)
+        raise typer.Exit(poller.status)
+
+
+def store_errors(rows: list[Row]) -> list[str]:
+    """Return the distinct errors of the unreachable rows. Each server of a sharded store can have its own."""
+    return [*dict.fromkeys(row["trouble"] for row in rows if row["state"] == "unreachable")]
 
 
 def _with_scheduler_jobs(register: Register, groups: list[str]) -> list[str]:
@@ -190,7 +182,7 @@ def discover_peers(register: Register | None) -> Iterator[Callable[[], list[Peer
         yield peers if register else lambda: [with_prefix_in_group(peer) for peer in peers()]
 
 
-def json_row(row: dict[str, Any]) -> dict[str, Any]:
+def json_row(row: Row) -> Row:
     """Return a row as `--json` prints it."""
     return {key: value for key, value in row.items() if key not in INTERNAL_KEYS} | {
         "source": row.get("source", STORE),

@@ -3,13 +3,12 @@
 import re
 import shlex
 from collections.abc import Sequence
-from typing import Any
 
 from rich.text import Text
 
 from election.durations import format_duration
 from politics.cli.common import CONTINUATION_INDENT, aligned, fits, out, screen_lines, styled, wrapped
-from politics.ops.overview.announced import is_announced
+from politics.ops.overview.announced import Row, is_announced
 from politics.ops.overview.incidents import Incident
 from politics.ops.overview.summaries import detail_lines, run_outcome
 
@@ -22,10 +21,10 @@ STATE_COLOURS = {
     **dict.fromkeys(("silent", "split", "no store", "unreachable", "unreadable"), "red"),
 }
 
-Row = dict[str, Any]
 
-
-def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Incident] = (), *, wide: bool = False) -> Text:
+def render_status(
+    rows: list[Row], notes: Sequence[str] = (), troubles: Sequence[Incident] = (), *, wide: bool = False
+) -> Text:
     """Render one line per group, with its problems and members below it. Nothing is truncated."""
     table = _table(rows, wide)
     below = out.is_screen and not fits(table)
@@ -35,7 +34,7 @@ def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Incident] 
     for row, line in zip(rows, lines[1:], strict=True):
         problems = [item.text for item in troubles if item.about == row["group"] and item.kind not in KINDS_IN_REMARKS]
         alone = below and row["leader"] and not any(member["leads"] for member in row["members"])
-        reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # shown once, in the footer
+        reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # reported once, not for each group
         details = [*problems, *([f"{leader(row)} leader"] if alone else ()), *detail_lines(row | reason, wide)]
         _colour_state(line, row, troubled=bool(problems))
         line.append_text(_details([*details, *_announced_store(row)]))
@@ -43,13 +42,13 @@ def render_status(rows: list[Row], hint: str = "", troubles: Sequence[Incident] 
     about = dict.fromkeys(item.about for item in troubles if item.about)
     if about and out.is_screen and sum(len(screen_lines(line)) for line in lines) >= out.size.height:
         lines.append(wrapped(styled(f"needs attention: {', '.join(about)}"), out))  # the details may have scrolled away
-    return Text("\n").join([*lines, *_footer(rows, hint)])
+    return Text("\n").join([*lines, *_footer(rows, notes)])
 
 
-def render_to_fit(rows: list[Row], hint: str, troubles: Sequence[Incident], *, wide: bool = False) -> Text:
+def render_to_fit(rows: list[Row], notes: Sequence[str], troubles: Sequence[Incident], *, wide: bool = False) -> Text:
     """Render the status to fit the screen. If it is too long, show only leaders and problems, worst first."""
     room = out.size.height - 1  # leave a line for the cursor
-    if len(whole := screen_lines(render_status(rows, hint, troubles, wide=wide))) <= room:
+    if len(whole := screen_lines(render_status(rows, notes, troubles, wide=wide))) <= room:
         return Text("\n").join(whole)
     problems: dict[str, list[str]] = {}  # worst first, like `troubles`
     for item in troubles:
@@ -59,7 +58,7 @@ def render_to_fit(rows: list[Row], hint: str, troubles: Sequence[Incident], *, w
         [("group", "state", "leader"), *((row["group"] or "-", state(row), leader(row)) for row in rows)], rows
     )
     title, *groups = _with_title(table)
-    lines, last, left = screen_lines(title), screen_lines(Text("\n").join(_footer(rows, hint))), len(rows)
+    lines, last, left = screen_lines(title), screen_lines(Text("\n").join(_footer(rows, notes))), len(rows)
     for row, line in zip(rows, groups, strict=True):
         _colour_state(line, row, troubled=row["group"] in problems)
         more = screen_lines(line.append_text(_details(problems.get(row["group"], []))))
@@ -118,14 +117,13 @@ def _details(details: Sequence[str]) -> Text:
     )
 
 
-def _footer(rows: list[Row], hint: str) -> list[Text]:
-    """Return the footer: the stores, any connection errors, and the hint."""
+def _footer(rows: list[Row], notes: Sequence[str]) -> list[Text]:
+    """Return the footer: the stores, and then the notes."""
     addresses = dict.fromkeys(row["store"] for row in rows if row["store"] and not is_announced(row))
     stores = [f"store: {shlex.quote(place)}" for place in addresses]
     if any(map(is_announced, rows)):
         stores.append("mDNS rows show what the workers announce. Add --store URL to read the leases.")
-    errors = dict.fromkeys(row["trouble"] for row in rows if row["state"] == "unreachable")
-    return [wrapped(styled(text), out) for text in [*stores, *errors, hint] if text]
+    return [wrapped(styled(text), out) for text in [*stores, *notes] if text]
 
 
 def cells(row: Row, wide: bool) -> tuple[str, ...]:

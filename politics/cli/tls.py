@@ -1,5 +1,7 @@
-"""The TLS options of the commands that connect to services and rings."""
+"""The TLS options of the commands that call or serve services and rings."""
 
+from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -8,24 +10,48 @@ import typer
 from discovery.remote import TLS
 
 
-def pem_option(text: str) -> Any:
-    """Return an option for a PEM file."""
-    return typer.Option(help=text, metavar="FILE", exists=True, dir_okay=False, show_default=False)
+def _pem_option(text: str) -> Any:
+    return typer.Option(help=text, metavar="FILE", exists=True, dir_okay=False)
 
 
-AuthorityOption = Annotated[Path | None, pem_option("Use TLS, and trust servers signed by this CA.")]
-CertificateOption = Annotated[Path | None, pem_option("The client certificate, for mutual TLS.")]
-KeyOption = Annotated[Path | None, pem_option("The certificate's private key.")]
+KeyOption = Annotated[Path | None, _pem_option("The certificate's private key.")]
 
 
-def tls_settings(certificate: Path | None, key: Path | None, authority: Path | None) -> TLS | None:
-    """Return a client's TLS settings, or None if no option is given."""
-    if (certificate and not authority) or (key and not certificate):
-        raise typer.BadParameter("--key requires --certificate, and --certificate requires --authority")
-    tls = TLS(certificate, key, authority) if authority else None
+@dataclass(frozen=True)
+class ClientTLSOptions:
+    """The TLS options of a command that only connects."""
+
+    certificate: Annotated[Path | None, _pem_option("The client certificate, for mutual TLS.")] = None
+    key: KeyOption = None
+    authority: Annotated[Path | None, _pem_option("Use TLS, and trust servers signed by this CA.")] = None
+
+    def load(self) -> TLS | None:
+        """Return the settings, or None if no option is given. Raises `typer.BadParameter` if they are unusable."""
+        if (self.certificate and not self.authority) or (self.key and not self.certificate):
+            raise typer.BadParameter("--key requires --certificate, and --certificate requires --authority")
+        return _checked(TLS(self.certificate, self.key, self.authority), TLS.for_client) if self.authority else None
+
+
+@dataclass(frozen=True)
+class ServerTLSOptions:
+    """The TLS options of a command that accepts connections."""
+
+    certificate: Annotated[Path | None, _pem_option("Enable TLS with this certificate. Requires --key.")] = None
+    key: KeyOption = None
+    authority: Annotated[
+        Path | None, _pem_option("Require client certificates signed by this CA, and trust rings signed by it.")
+    ] = None
+
+    def load(self) -> TLS | None:
+        """Return the settings, or None if no option is given. Raises `typer.BadParameter` if they are unusable."""
+        if (self.key or self.authority) and not self.certificate:
+            raise typer.BadParameter("--key and --authority require --certificate")
+        return _checked(TLS(self.certificate, self.key, self.authority), TLS.for_server) if self.certificate else None
+
+
+def _checked(tls: TLS, make_context: Callable[[TLS], object]) -> TLS:
     try:
-        if tls:
-            tls.for_client()
+        make_context(tls)
     except ValueError as exc:
         raise typer.BadParameter(str(exc)) from exc
     return tls

@@ -9,12 +9,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NoReturn
 
-import typer
 from rich.live import Live
 
 from discovery import Registry
 from discovery.signals import SignalQueue
-from politics.cli.common import out, print_error, styled, wrapped
+from politics.cli.common import fail, out, styled, wrapped
 from politics.cli.demo.cluster import KILL, LOOPBACK, STEP_TIMEOUT_SECONDS, STOP, Cluster, WorkerProcess
 from politics.cli.demo.worker import ITEMS_PER_ITERATION, FileMover
 
@@ -143,5 +142,4 @@ def _expect(cluster: Cluster, condition: Callable[[], object], what: str) -> Non
 
 
 def _fail(message: str) -> NoReturn:
-    print_error(message)
-    raise typer.Exit(1)
+    fail(message)

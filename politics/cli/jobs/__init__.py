@@ -6,7 +6,7 @@ from election import BadStoreURL
 from election.stores.install_hints import install_command
 
 
-def require_extra() -> None:
+def require_extra(feature: str = "This command") -> None:
     """Check that the `jobs` extra is installed. Commands call this when they run, so `--help` works without it.
 
     Raises:
@@ -15,4 +15,4 @@ def require_extra() -> None:
     try:
         importlib.import_module("politics.jobs")
     except ModuleNotFoundError as exc:
-        raise BadStoreURL(f"This command needs the jobs extra ({exc}). Run: {install_command('jobs')}") from exc
+        raise BadStoreURL(f"{feature} needs the jobs extra ({exc}). Run: {install_command('jobs')}") from exc

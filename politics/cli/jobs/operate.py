@@ -5,22 +5,21 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import signal
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from typing import Annotated, Any
 
 import typer
-from rich.live import Live
 from rich.progress import Progress, SpinnerColumn, TextColumn
 from rich.text import Text
 
-from discovery.signals import SignalQueue
 from election import BadPolicy
 from election.durations import format_duration
-from politics.cli import SETTINGS, common
-from politics.cli.common import aligned, err, out, print_error, screen_lines, styled
+from politics.cli import SETTINGS
+from politics.cli.common import aligned, err, fail, out, print_error, styled
 from politics.cli.jobs import require_extra
+from politics.cli.options import JsonOption, WatchOption
+from politics.cli.refresh import refresh_forever
 from politics.cli.usage import Command, Group, split_help
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
@@ -36,15 +35,11 @@ DatabaseOption = Annotated[
         metavar="URL",
         help="The job database: sqlite:////path/jobs.db, postgresql://user@host/name or mysql://… "
         "Default: $POLITICS_JOBS.",
-        show_default=False,
     ),
 ]
-JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 JobArguments = Annotated[list[int], typer.Argument(metavar="JOB", help="The job IDs.")]
 QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The name of the queue.")]
-QueueOption = Annotated[
-    str | None, typer.Option("--queue", metavar="QUEUE", help="Only list this queue.", show_default=False)
-]
+QueueOption = Annotated[str | None, typer.Option("--queue", metavar="QUEUE", help="Only list this queue.")]
 StateOption = Annotated[
     list[str] | None,
     typer.Option(
@@ -93,7 +88,7 @@ def warn_if_unknown_queue(admin: JobAdmin, queue: str) -> None:
 @command
 def stats(
     database: DatabaseOption = None,
-    watch: Annotated[bool, typer.Option("--watch", help="Refresh every second until Ctrl-C.")] = False,
+    watch: WatchOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Show job counts by queue and state, and the oldest job's wait.
@@ -105,29 +100,18 @@ def stats(
     with open_admin(database) as admin:
         before: dict[str, int] = {}
 
-        def show() -> Any:
+        def show() -> Text | str:
             found = admin.stats()
             output = json.dumps([item._asdict() for item in found]) if as_json else table(found, before)
             before.update({item.queue: item.done + item.dead for item in found})
             return output
 
-        first = show()
-        if not watch:
-            out.print(first)
-            return
-        with SignalQueue(signal.SIGTERM) as signals:
-            if as_json or not out.is_live:
-                out.print(first)
-                while True:
-                    common.pause(signals, 1.0)
-                    out.print(show())
-            with Live(Text("\n").join(screen_lines(first)), console=out, auto_refresh=False) as live:
-                while True:
-                    common.pause(signals, 1.0)
-                    live.update(Text("\n").join(screen_lines(show())), refresh=True)
+        if watch:
+            refresh_forever(show(), show)
+        out.print(show())
 
 
-def table(found: list[QueueStats], before: dict[str, int]) -> Any:
+def table(found: list[QueueStats], before: dict[str, int]) -> Text:
     """Render one line per queue. If `before` has the previous finished counts, add a throughput column."""
     header = ("queue", "waiting", "later", "running", "done", "dead", "oldest", *(["ended/s"] if before else []))
     rows = [
@@ -225,8 +209,7 @@ def show(
     with open_admin(database) as admin:
         found = admin.show(job)
     if found is None:
-        print_error(f"No job {job}. Finished jobs are deleted after their retention period")
-        raise typer.Exit(1)
+        fail(f"No job {job}. Finished jobs are deleted after their retention period")
     row = json_row(found)
     if as_json:
         out.print(json.dumps(row))
@@ -260,7 +243,7 @@ def retry(
     job: Annotated[list[int] | None, typer.Argument(metavar="JOB", help="The job IDs.")] = None,
     dead: Annotated[
         str | None,
-        typer.Option("--dead", metavar="QUEUE", help="Retry all dead letters in this queue.", show_default=False),
+        typer.Option("--dead", metavar="QUEUE", help="Retry all dead letters in this queue."),
     ] = None,
     database: DatabaseOption = None,
 ) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-import logging
 import os
 import secrets
 import signal
@@ -13,16 +12,18 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, cast
 
 import typer
 
 from election import ElectionError
 from politics.cli.durations import DURATION, duration
-from politics.cli.importing import import_application
+from politics.cli.importing import import_target
 from politics.cli.jobs import require_extra
 from politics.cli.logs import LogLevel, configure
-from politics.cli.run import LogLevelOption, MetricsHostOption, MetricsPortOption, reporting_user_errors
+from politics.cli.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
+from politics.cli.options import LogJsonOption
+from politics.cli.run import LogLevelOption, reporting_user_errors
 from politics.runtime.daemon import RunFactory, process
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
@@ -34,8 +35,6 @@ with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
 
 if TYPE_CHECKING:
     from politics.metrics import JobMetrics
-
-log = logging.getLogger("politics")
 
 CHILD_SCRIPT = (
     "import json, sys; options = json.loads(sys.argv.pop()); sys.path = options.pop('path');"
@@ -76,7 +75,7 @@ def work(
         ),
     ] = 10.0,
     log_level: LogLevelOption = LogLevel.INFO,
-    log_json: Annotated[bool, typer.Option("--log-json", help="Log one JSON object per line.")] = False,
+    log_json: LogJsonOption = False,
     metrics_port: MetricsPortOption = None,
     metrics_host: MetricsHostOption = "127.0.0.1",
 ) -> None:
@@ -124,7 +123,7 @@ def work(
             begin, healthy = children.begin, lambda: children.alive
             threading.Thread(target=_renew_child_leases, args=(jobs, worker.queues, children), daemon=True).start()
         if metrics and metrics_port is not None:
-            stack.enter_context(_serve_metrics(metrics, metrics_host, metrics_port, healthy))
+            stack.enter_context(serve_metrics(target, [metrics], metrics_host, metrics_port, healthy))
         process([begin])
 
 
@@ -160,22 +159,9 @@ def _child_pool(
 
 
 def load(target: str) -> Jobs:
-    """Import and return the `Jobs` that `target` names.
-
-    Raises:
-        typer.BadParameter: the target does not exist or is not a `Jobs`.
-    """
-    location, _, name = target.rpartition(":")
-    if not location or not name.isidentifier():  # C:\app.py has a colon but no name
-        raise typer.BadParameter(f"Invalid target {target!r}. Use package.module:jobs or path/to/file.py:jobs")
+    """Import and return the `Jobs` that `target` names, or raise `typer.BadParameter`."""
     with reporting_user_errors(target):
-        module = import_application(location)
-    found = getattr(module, name, None)
-    if isinstance(found, Jobs):
-        return found
-    available = ", ".join(sorted(other for other, value in vars(module).items() if isinstance(value, Jobs))) or "none"
-    problem = "is not a Jobs object" if found else "does not exist"
-    raise typer.BadParameter(f"{name} in {location} {problem}. Available: {available}")
+        return cast(Jobs, import_target(target, lambda found: isinstance(found, Jobs), "a Jobs object"))
 
 
 def work_alone(
@@ -232,23 +218,7 @@ def _result_pipe(on_result: Callable[[JobResult], object]) -> Iterator[int]:
 
 
 def _new_metrics() -> JobMetrics:
-    try:
-        from politics.metrics import JobMetrics  # needs an optional dependency
-    except ModuleNotFoundError as exc:
-        raise typer.BadParameter(f"--metrics-port: {exc}") from exc
+    require_metrics_extra()
+    from politics.metrics import JobMetrics
+
     return JobMetrics()
-
-
-@contextlib.contextmanager
-def _serve_metrics(metrics: JobMetrics, host: str, port: int, healthy: Callable[[], bool]) -> Iterator[None]:
-    """Serve metrics until the block exits."""
-    from politics.metrics import serve
-
-    with contextlib.ExitStack() as stack:
-        try:
-            bound_port = stack.enter_context(serve([metrics], host, port, healthy))
-        except OSError as exc:
-            where = f"--metrics-host {host} --metrics-port {port}"
-            raise typer.BadParameter(f"Cannot listen on {where}: {exc.strerror}") from exc
-        log.info("metrics on port %d of %s", bound_port, host)
-        yield

@@ -303,6 +303,7 @@ class SQLiteMeasurements:
 
     Attributes:
         error: Why the file cannot be used; empty if it can.
+        exists: Whether the file exists. If not, a temporary file was measured in its place.
         filesystem: The filesystem type; empty if unknown.
         old_enough: Whether the file is older than one lease.
         leases: The number of stored leases.
@@ -313,6 +314,7 @@ class SQLiteMeasurements:
 
     path: str = field(kw_only=False)
     error: str = ""
+    exists: bool = True
     filesystem: str = ""
     old_enough: bool = True
     leases: int = 0
@@ -328,7 +330,8 @@ def check_sqlite_file(file: SQLiteMeasurements, ttl: float) -> Iterator[Finding]
         yield danger(subject, f"cannot be used: {file.error}", "use a file that this user can write to")
         return
     median = statistics.median(file.round_trips)
-    yield fine(subject, f"is writable and responds in {median * 1000:.2f} ms (median of {len(file.round_trips)})")
+    usable = "is writable" if file.exists else "can be created"
+    yield fine(subject, f"{usable} and responds in {median * 1000:.2f} ms (median of {len(file.round_trips)})")
     leases = "1 lease" if file.leases == 1 else f"{file.leases} leases"
     yield fine(subject, f"stores {leases}, for this host only")
     if file.filesystem in NETWORK_FILESYSTEMS:
@@ -344,7 +347,9 @@ def check_sqlite_file(file: SQLiteMeasurements, ttl: float) -> Iterator[Finding]
             "mount a shared volume, or use memcached",
         )
     yield from _check_permissions(file, subject)
-    if not file.old_enough:
+    if not file.exists:
+        yield advice(subject, "does not exist yet", "check the path, or start a worker, which creates it")
+    elif not file.old_enough:
         yield advice(
             subject,
             f"is newer than one lease ({ttl:g} s), so a first election may wait",

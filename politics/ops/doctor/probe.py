@@ -1,15 +1,18 @@
 """Measures stores and this host for `politics doctor`. The other modules interpret the results."""
 
 import contextlib
+import os
 import re
 import secrets
 import socket
 import stat
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from discovery.remote.address import Address
@@ -115,22 +118,35 @@ def _ips(host: str) -> frozenset[str]:
 
 
 def measure_sqlite(register: SQLiteRegister, ttl: float) -> SQLiteMeasurements:
-    """Measure an SQLite store, for leases of `ttl` seconds. This creates the file if it does not exist."""
-    path = str(register.path)
+    """Measure an SQLite store, for leases of `ttl` seconds, without creating its file."""
     try:
-        leases = len(list(register.names()))
-        trips = tuple(_timed(lambda: _write(register)) for _ in range(ROUND_TRIPS))
-        return SQLiteMeasurements(
-            path,
-            filesystem=_filesystem(register.path),
-            old_enough=register.remembers(ttl),
-            leases=leases,
-            round_trips=trips,
-            mode=_mode(register.path, private=0o600),
-            folder_mode=_mode(register.path.parent, private=0o700),
-        )
+        return _measure_file(register, ttl) if os.path.exists(register.path) else _measure_missing_file(register.path)
     except (StoreUnavailable, OSError) as exc:
-        return SQLiteMeasurements(path, error=str(exc.__cause__ or exc))
+        return SQLiteMeasurements(str(register.path), error=str(exc.__cause__ or exc))
+
+
+def _measure_file(register: SQLiteRegister, ttl: float) -> SQLiteMeasurements:
+    return SQLiteMeasurements(
+        str(register.path),
+        leases=len(list(register.names())),
+        round_trips=tuple(_timed(lambda: _write(register)) for _ in range(ROUND_TRIPS)),
+        filesystem=_filesystem(register.path),
+        old_enough=register.remembers(ttl),
+        mode=_mode(register.path, private=0o600),
+        folder_mode=_mode(register.path.parent, private=0o700),
+    )
+
+
+def _measure_missing_file(path: Path) -> SQLiteMeasurements:
+    """Measure a temporary file in the nearest existing directory, which has the same permissions and file system."""
+    nearest = next(filter(os.path.lexists, path.parents), path.parent)
+    try:
+        scratch = tempfile.TemporaryDirectory(prefix="politics-doctor-", dir=nearest)
+    except OSError as exc:
+        return SQLiteMeasurements(str(path), error=f"{nearest}: {exc.strerror}")
+    with scratch as directory, contextlib.closing(SQLiteRegister(Path(directory, path.name))) as register:
+        found = replace(_measure_file(register, 0.0), path=str(path), exists=False)
+    return replace(found, folder_mode=_mode(nearest, private=0o700)) if nearest == path.parent else found
 
 
 def _mode(path: Path, private: int) -> int:

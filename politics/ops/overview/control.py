@@ -45,38 +45,14 @@ def send_commands(
         CommandRejected: The group is unknown, is a plain lock or lacks a required schedule, or the store failed after
             the command was sent.
     """
-    before: Mapping[str, Any] | None = None
+    before: Commands | None = None
 
-    def change(record: Record) -> Mapping[str, Any]:
+    def change(record: Record) -> Commands:
         nonlocal before
-        orders = commands(record) if callable(commands) else commands
-        slot = read_slot(record.note, 0.0, math.inf)
-        if record.state is State.HELD and read_note(record.note) is None and not slot:
-            raise CommandRejected(f"{group!r} is held by {record}, which is not a worker and would ignore the command")
-        if record.state is State.OPEN and read_note(record.note) is None and not slot and any(orders.values()):
-            raise CommandRejected(
-                f"{group!r} is a lock, not a worker group, and ignores commands. To block its runs, hold it: "
-                f"politics lock {shlex.quote(group)} -- sleep 1d"
-            )
-        if (scheduled or TRIGGER in orders) and record.state is State.VACANT and not record.note:
-            raise CommandRejected(
-                f"{group!r} has had no leader yet, because its store is new or lost the record. Try again in "
-                f"{record.ttl:g} s"
-            )
-        if (scheduled or (TRIGGER in orders and not slot)) and read_note(record.note) is None:
-            raise CommandRejected(
-                f"{group!r} has no schedule: its workers run every iteration_length, and have no ticks"
-                if slot
-                else f"{group!r} has no schedule in its record: its workers have none, or it has had no leader "
-                "yet. See `politics status`"
-            )
+        new = commands(record) if callable(commands) else commands
+        _check_recipient(group, record, new, scheduled=scheduled)
         before = record.orders
-        ordered = {name: order for name, order in {**before, **orders}.items() if order is not None}
-        if PAUSED in orders and record.state is State.VACANT:
-            ordered.setdefault(PAUSED, False)  # otherwise a worker that remembers the pause would restore it
-        if orders.get(PAUSED):  # store the Unix time of the pause, which older versions treat as true
-            ordered[PAUSED] = before.get(PAUSED) or round(time.time())
-        return ordered
+        return _merge_commands(record, new)
 
     try:
         record = write_orders(register, group, change)
@@ -85,13 +61,54 @@ def send_commands(
             raise
         raise CommandRejected(f"{exc}. The command may have been stored anyway; check `politics status`") from exc
     if record is None or before is None:
-        if jobs := scheduler_jobs(register, group):
-            raise CommandRejected(f"{group!r} is a scheduler. Name one of its jobs, such as {jobs[0]!r}")
-        hint = suggest_group(register, group) or (
-            ". Start a worker for it, or configure its store. Scheduler jobs are named SCHEDULER/JOB, e.g. shop/bill"
-        )
-        raise CommandRejected(f"There is no record of {group!r} in this store{hint}")
+        raise CommandRejected(_explain_missing(register, group))
     return before
+
+
+def _check_recipient(group: str, record: Record, commands: Commands, *, scheduled: bool) -> None:
+    """Raise `CommandRejected` if the record shows that the group would ignore the commands."""
+    if read_note(record.note) is not None:  # a group with a schedule accepts every command
+        return
+    has_slots = bool(read_slot(record.note, 0.0, math.inf))
+    if not has_slots and record.state is State.HELD:
+        raise CommandRejected(f"{group!r} is held by {record}, which is not a worker and would ignore the command")
+    if not has_slots and record.state is State.OPEN and any(commands.values()):
+        raise CommandRejected(
+            f"{group!r} is a lock, not a worker group, and ignores commands. To block its runs, hold it: "
+            f"politics lock {shlex.quote(group)} -- sleep 1d"
+        )
+    if has_slots and scheduled:
+        raise CommandRejected(f"{group!r} has no schedule: its workers run every iteration_length, and have no ticks")
+    if not has_slots and (scheduled or TRIGGER in commands):
+        if record.state is State.VACANT and not record.note:
+            raise CommandRejected(
+                f"{group!r} has had no leader yet, because its store is new or lost the record. Try again in "
+                f"{record.ttl:g} s"
+            )
+        raise CommandRejected(
+            f"{group!r} has no schedule in its record: its workers have none, or it has had no leader yet. "
+            "See `politics status`"
+        )
+
+
+def _merge_commands(record: Record, commands: Commands) -> Commands:
+    """Return the record's commands, updated with `commands`."""
+    merged = {name: value for name, value in {**record.orders, **commands}.items() if value is not None}
+    if PAUSED in commands and record.state is State.VACANT:
+        merged.setdefault(PAUSED, False)  # otherwise a worker that remembers the pause would restore it
+    if commands.get(PAUSED):  # store the Unix time of the pause, which older versions treat as true
+        merged[PAUSED] = record.orders.get(PAUSED) or round(time.time())
+    return merged
+
+
+def _explain_missing(register: Register, group: str) -> str:
+    """Return the error message for a group that has no record."""
+    if jobs := scheduler_jobs(register, group):
+        return f"{group!r} is a scheduler. Name one of its jobs, such as {jobs[0]!r}"
+    hint = suggest_group(register, group) or (
+        ". Start a worker for it, or configure its store. Scheduler jobs are named SCHEDULER/JOB, e.g. shop/bill"
+    )
+    return f"There is no record of {group!r} in this store{hint}"
 
 
 def send_trigger(register: Register, group: str, tick: int | None = None) -> str | int:

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from politics.ops.overview.incidents import HOUR, Incident
+from politics.ops.overview.summaries import last_success
 
 
 class Status(enum.IntEnum):
@@ -65,7 +66,7 @@ def check_recent_runs(rows: Sequence[Mapping[str, Any]], within: float, now: flo
 
 def _last_run(row: Mapping[str, Any], earliest: float) -> tuple[Status, str]:
     """Check that one group has run since the Unix time `earliest`."""
-    if ran := row.get("succeeded") or row.get("ran"):
+    if ran := last_success(row):
         late = datetime.fromisoformat(ran).timestamp() < earliest
         return Status.CRITICAL if late else Status.OK, f"The last successful run started at {ran}"
     if row["state"] == "unknown" or (row["state"] in ("vacant", "restored") and row["members"]):

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from discovery import Registry, RingServer
+from discovery.remote import TLS
+from tests.support.certificates import make_certificates
 from tests.support.commands import politics
 from tests.support.processes import free_port, running
 from tests.support.waiting import DEADLINE, until
@@ -55,14 +57,27 @@ def test_without_a_command_it_holds_the_name_until_sigterm(ring, client):
     until(lambda: not client.providers())
 
 
+def test_tls_protects_the_ring_connection_and_loans(tmp_path):
+    make_certificates(tmp_path)
+    certificate, key, authority = (tmp_path / name for name in ("server.pem", "server.key", "ca.pem"))
+    tls = ["--certificate", certificate, "--key", key, "--authority", authority]
+    with RingServer(port=0, host=LOOPBACK, announce=False, tls=TLS(certificate, key)) as server:
+        ring = ["--ring", f"{LOOPBACK}:{server.port}", "--interface", LOOPBACK]
+        with running(POLITICS, "register", API, *ring, *tls, "--url", "http://192.0.2.1"):
+            until(lambda: len(server.space) == 1)
+            with running(POLITICS, "borrow", API, *ring, *tls, "--", "printenv", "POLITICS_SERVICE") as borrower:
+                assert borrower.result() == (0, "http://192.0.2.1")
+
+
 @pytest.mark.parametrize(
     ("words", "status"),
     [
         (["--", "sh", "-c", "exit 7"], 7),
         (["--meta", "version"], 2),
         (["--check", "ftp://localhost"], 2),
+        (["--authority", __file__], 2),
     ],
-    ids=["command", "meta", "check"],
+    ids=["command", "meta", "check", "tls"],
 )
 def test_exit_status(ring, words, status):
     with running(POLITICS, "register", API, *ring, "--url", "http://192.0.2.1", *words) as process:

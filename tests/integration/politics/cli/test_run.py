@@ -119,11 +119,20 @@ def test_hung_job_in_an_executor_does_not_block_the_exit(script: Path, old_store
     [
         (["--sticky", "--on-failover", "skip"], "works pork True skip done"),
         (["--no-sticky", "--on-error", "retry"], "works pork False rerun retry"),
+        (["--retries", "2", "--backoff", "5m"], "rerun Retry(retries=2, backoff=300.0)"),
     ],
 )
 def test_policy_options_override_the_class(script: Path, old_store: str, options: list[str], said: str) -> None:
     with run(script, old_store, "Pork", *options) as process:
         process.line(said)
+
+
+def test_retries_keep_the_backoff_of_the_class(script: Path, old_store: str) -> None:
+    script.write_text(f"{WORKERS}\nfrom politics import Retry\nPork.on_error = Retry(9, backoff=7)")
+    with run(script, old_store, "Pork", "--retries", "0") as process:
+        process.line("Retry(retries=0, backoff=7)")
+    with run(script, old_store, "Pork", "--retries", "1", "--on-error", "done") as process:
+        assert process.result()[0] == 2
 
 
 def test_several_workers_share_a_process(script: Path, old_store: str) -> None:

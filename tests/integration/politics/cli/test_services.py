@@ -108,6 +108,15 @@ def test_services_as_text_and_json(shop: Registry, url: str, monkeypatch: pytest
     assert row["address"] == shop.services((shop.app, None, None, None))[0].url
 
 
+def test_services_lists_a_pool_under_one_url(ringed: tuple[Registry, list[str]]) -> None:
+    shop, stock = ringed
+    for device in ("left", "right"):
+        shop.register("Printer", url=f"ipp://{device}.example.com", device=device)
+    output = until(lambda: (text := result("services", *stock[:2])[1]).count("device") == 2 and text)
+    assert output.count("distributed://shop/Printer") == 1
+    assert all(line.startswith("  ipp://") for line in output.partition("/Printer\n")[2].splitlines()[:2])
+
+
 def test_watch_prints_changes_until_ctrl_c(shop: Registry, url: str) -> None:
     with process("services", "--watch", "--json") as watch:
         assert json.loads(watch.line(url))["change"] == "added"

@@ -15,7 +15,7 @@ from election.stores import public_url
 from politics import Peer, TokenWorker
 from politics.peers.peer import ANNOUNCEMENT_KIND, parse
 from tests.support.commands import politics
-from tests.support.processes import python, running
+from tests.support.processes import free_port, python, running
 from tests.support.terminal import terminal
 from tests.support.waiting import DEADLINE, until
 
@@ -113,11 +113,21 @@ def test_peer_with_an_unusable_url_is_kept_without_it():
         assert parse(peer.properties() | {"url": url}) == peer
 
 
-@pytest.mark.parametrize("command", ["status", "status --check mailer", "feeds list letters"])
+@pytest.mark.parametrize("command", ["status", "status --check mailer", "feeds list letters", "doctor"])
 def test_read_only_commands_create_no_files(command, home):
     for store in ([], ["--store", f"sqlite:///{home}/typo/leases.db"]):
         assert "Traceback" not in politics(*command.split(), *store).err
     assert list(home.iterdir()) == []
+
+
+def test_store_error_is_printed_once():
+    words = ["status", "mailer", "billing", "--store", f"memcached://127.0.0.1:{free_port()}"]
+    result = politics(*words)
+    assert (result.status, result.out.count("refused"), result.err.count("refused")) == (1, 0, 1)
+    with terminal(*POLITICS, *words, "--watch", columns=200) as watch:
+        watch.see("refused")
+        watch.see("store: ")
+        assert watch.text.count("refused") == 1
 
 
 def test_watch_picks_up_a_file_that_is_created_later(group, home):

@@ -120,7 +120,17 @@ def test_evictions_and_flushes_are_advice_but_stats_reset_is_a_danger(own_memcac
     assert "stats reset" in of_level("danger", findings)
 
 
+def test_missing_sqlite_file_is_checked_without_being_created(tmp_path: Path) -> None:
+    status, findings = doctor("--store", f"sqlite:///{tmp_path}/state/leases.db?prefix=staging")
+    assert (status, "does not exist" in of_level("advice", findings, "state/leases.db")) == (0, True)
+    tmp_path.chmod(0o777)
+    status, findings = doctor("--store", f"sqlite:///{tmp_path}/leases.db")
+    assert (status, "world-writable" in of_level("danger", findings)) == (1, True)
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_new_sqlite_file_is_advice_and_an_unusable_path_is_a_danger(tmp_path: Path) -> None:
+    (tmp_path / "leases.db").touch(0o600)
     status, findings = doctor("--store", f"sqlite:///{tmp_path}/leases.db")
     assert status == 0
     assert "writable" in of_level("fine", findings, "sqlite")
@@ -141,6 +151,7 @@ def test_default_store_is_advice_and_memory_store_is_a_danger(tmp_path: Path) ->
 
 
 def test_text_output_has_one_line_per_finding_with_its_remedy(tmp_path: Path) -> None:
+    (tmp_path / "leases.db").touch(0o600)
     result = run("--store", f"sqlite:///{tmp_path}/leases.db")
     assert result.status == 0
     lines = result.out.splitlines()

@@ -50,7 +50,7 @@ def test_problems_are_visible_without_scrolling() -> None:
     rows[30] = row("group 30", sign=NOON - 60)
     history = History()
     history.update(rows, NOON)
-    lines = status_view.render_to_fit(rows, "", history.open_incidents(NOON)).plain.splitlines()
+    lines = status_view.render_to_fit(rows, [], history.open_incidents(NOON)).plain.splitlines()
     assert [line.split("  ")[0] for line in (lines[1], lines[3], lines[5])] == ["group 30", "group 20", "group 00"]
     assert (lines[-2].startswith("23 more"), lines[-1]) == (True, "store: memcached://a")
     assert len(lines) <= 23
