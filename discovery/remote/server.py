@@ -103,7 +103,8 @@ class Server:
         self.host, self.port, self.toward = host, port, toward
         self._advertise = advertise or (host if host not in WILDCARD_HOSTS else "")
         self._access = access or Access()
-        self._context = tls.for_server() if tls else None
+        # Without a certificate only `start` fails, so that a `Registry` that serves nothing can be a TLS client.
+        self._tls, self._context = tls, tls.for_server() if tls and tls.certificate else None
         self._key = configured_key(shared_key)
         self._client = client or Client(tls=client_tls(tls), shared_key=self._key or "", server=lambda: self)
         self._codec = Codec(self._refer, self._client.resolve)
@@ -154,10 +155,13 @@ class Server:
         Raises:
             OSError: the port cannot be opened, or none of the configured interfaces exists.
             RuntimeError: the server is closed.
+            ValueError: `tls` has no certificate.
         """
         with self._lock:
             if self._closed:
                 raise RuntimeError(f"{self!r} is closed")
+            if self._tls and self._context is None:
+                self._context = self._tls.for_server()
             if self._interfaces and (problem := explain_unusable_interfaces(self._interfaces)):
                 raise OSError(errno.EADDRNOTAVAIL, problem)
             if self._listener is None:

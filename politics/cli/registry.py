@@ -34,7 +34,7 @@ class RegistryOptions:
     ring: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Use this ring instead of mDNS.")] = None
     secret: Annotated[
         str,
-        typer.Option(envvar="POLITICS_SECRET", help="Sign announcements with this secret, and ignore all others."),
+        typer.Option(envvar="POLITICS_SECRET", help="The secret that signs announcements. Unsigned ones are ignored."),
     ] = ""
     interface: Annotated[
         list[str] | None,

@@ -14,7 +14,7 @@ from election import ElectionError, Event
 from election.events import OnEvent
 from politics import Retry, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics._compat.subclasses import calls_super
-from politics.cli.common import ServersOption, StoreOption, fail, join_servers
+from politics.cli.common import ServersOption, StoreOption, join_servers, print_error
 from politics.cli.durations import DURATION, duration
 from politics.cli.importing import import_target
 from politics.cli.logs import LogLevel, configure
@@ -230,7 +230,8 @@ def reporting_user_errors(target: str, what: str = "cannot be loaded") -> Iterat
         raise
     except Exception as exc:
         traceback.print_exception(trim_traceback(exc))
-        fail(f"{target} {what}: {type(exc).__name__}: {exc}")
+        print_error(f"{target} {what}: {type(exc).__name__}: {exc}")
+        raise typer.Exit(1) from exc
 
 
 def load(target: str) -> type[GroupWorker[Any] | ShardWorker] | Scheduler:

@@ -137,7 +137,8 @@ def call(
             for value in result if isinstance(result, RemoteStream) else [result]:
                 out.print(format_result(value))
         except Exception as exc:  # the remote method can raise anything
-            fail(f"{type(exc).__name__}: {exc}")
+            print_error(f"{type(exc).__name__}: {exc}")
+            raise typer.Exit(1) from exc
 
 
 def print_services(rows: list[dict[str, Any]]) -> None:

@@ -17,8 +17,10 @@ from typing import Any
 import pytest
 
 from discovery import Registry, RingServer
+from discovery.remote import TLS
 from politics.cli import services
 from tests.support import commands
+from tests.support.certificates import make_certificates
 from tests.support.processes import Process, running
 from tests.support.waiting import DEADLINE, until
 
@@ -174,6 +176,17 @@ def test_call_rejects_malformed_json(url: str, typo: str) -> None:
 def test_call_passes_option_like_arguments_only_after_dashes(url: str, word: str) -> None:
     assert commands.politics("call", "--interface", LOOPBACK, url, "count", word).status == 2
     assert result("call", url, "count", "--", word) == (0, f'{{"what": "{word}", "times": 1}}')
+
+
+def test_tls_client_needs_no_certificate_but_cannot_serve(tmp_path: Path) -> None:
+    make_certificates(tmp_path)
+    authority, tls = tmp_path / "ca.pem", TLS(tmp_path / "server.pem", tmp_path / "server.key")
+    with Registry(f"shop{secrets.token_hex(6)}", interfaces=[LOOPBACK], tls=tls) as shop:
+        url = shop.register("Stock", Stock())
+        assert result("call", "--authority", str(authority), url, "add", "1", "2") == (0, "3")
+    client = Registry("client", interfaces=[LOOPBACK], tls=TLS(authority=authority))
+    with client, pytest.raises(ValueError, match="certificate"):
+        client.register("Stock", Stock())
 
 
 def test_borrow_runs_the_command_with_exclusive_access(ringed: tuple[Registry, list[str]]) -> None:
