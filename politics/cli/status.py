@@ -26,7 +26,7 @@ from politics.ops.overview.announced import STORE, Row, from_announcements, is_a
 from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.health_check import Status
 from politics.ops.overview.row import INTERNAL_KEYS
-from politics.ops.overview.summaries import last_success
+from politics.ops.overview.summaries import last_success, store_errors
 from politics.ops.overview.timeline import History
 from politics.peers.directory import listening
 from politics.peers.peer import Peer
@@ -137,11 +137,6 @@ def status(
         for error in dict.fromkeys(filter(None, [*store_errors(rows), poller.error])):
             print_error(error)
         raise typer.Exit(poller.status)
-
-
-def store_errors(rows: list[Row]) -> list[str]:
-    """Return the distinct errors of the unreachable rows. Each server of a sharded store can have its own."""
-    return [*dict.fromkeys(row["trouble"] for row in rows if row["state"] == "unreachable")]
 
 
 def _with_scheduler_jobs(register: Register, groups: list[str]) -> list[str]:

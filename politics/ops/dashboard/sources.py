@@ -23,6 +23,7 @@ from politics.ops.dashboard.parts import PageParts
 from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.incidents import MIN_INCIDENT_SECONDS, IncidentLog
 from politics.ops.overview.services import describe_service
+from politics.ops.overview.summaries import store_errors
 from politics.ops.overview.timeline import History
 from politics.peers.directory import MULTICAST_RETRY_SECONDS, listening
 from politics.peers.peer import Peer
@@ -110,8 +111,7 @@ def group_poller(
     def poll() -> float:
         found = rows.poll()
         history.update(found, rows.now)
-        unreachable = any(row["state"] == "unreachable" for row in found)
-        hints = [hint for hint in (members.error, rows.hint, "" if unreachable else rows.error) if hint]
+        hints = [hint for hint in (members.error, rows.hint, "" if store_errors(found) else rows.error) if hint]
         parts.publish("store", {**history.to_json(rows.now), "where": where, "hints": hints}, time.time())
         return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / 4))
 
@@ -180,9 +180,8 @@ def job_poller(parts: PageParts, admin: JobAdmin) -> Poller:
                 for entry in dead
             ]
         parts.publish("jobs", {"queues": queues, "letters": letters, **incidents.to_json(wall)}, time.time())
-        return min(
-            MAX_POLL_SECONDS, max(POLL_SECONDS, 20 * (now() - started))
-        )  # counting millions of jobs is expensive
+        # Counting millions of jobs is expensive.
+        return min(MAX_POLL_SECONDS, max(POLL_SECONDS, 20 * (now() - started)))
 
     return poll
 

@@ -60,6 +60,20 @@ def danger(subject: str, text: str, remedy: str) -> Finding:
     return Finding(Level.DANGER, subject, text, remedy)
 
 
+def abbreviate(names: Sequence[str], limit: int = MAX_LISTED_NAMES, rest: str = "more") -> str:
+    """List the first `limit` names, and count the others."""
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit} {rest}" if len(names) > limit else "")
+
+
+def check_latency(subject: str, action: str, round_trips: Sequence[float], ttl: float) -> Finding:
+    """Return the finding about the times in seconds that `action` took, for leases of `ttl` seconds."""
+    median = statistics.median(round_trips)
+    text = f"{action} in {median * 1000:.2f} ms (median of {len(round_trips)})"
+    if median > ttl / 30:
+        return advice(subject, f"{text}, which is slow for a {ttl:g} s lease", "use a closer server or a longer lease")
+    return fine(subject, text)
+
+
 def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "") -> Iterator[Finding]:
     """Yield the findings about the workers on the network.
 
@@ -74,9 +88,8 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
     groups: dict[str, list[Peer]] = {}
     for peer in peers:
         groups.setdefault(peer.group, []).append(peer)
-    listed = ", ".join(f"{group} ({len(members)})" for group, members in sorted(groups.items())[:MAX_LISTED_NAMES])
-    more = f" and {len(groups) - MAX_LISTED_NAMES} more groups" if len(groups) > MAX_LISTED_NAMES else ""
-    yield fine("peers", f"{len(peers)} discovered: {listed}{more}" if peers else "no workers discovered")
+    listed = abbreviate([f"{group} ({len(members)})" for group, members in sorted(groups.items())], rest="more groups")
+    yield fine("peers", f"{len(peers)} discovered: {listed}" if peers else "no workers discovered")
     elsewhere: dict[str, list[str]] = {}
     for group, members in sorted(groups.items()):
         named = sorted(distinct_stores(members))
@@ -90,21 +103,16 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
         elif named and ours.get(group, named[0]) != named[0]:
             elsewhere.setdefault(named[0], []).append(group)
     for store, found in elsewhere.items():
-        names = ", ".join(found[:MAX_LISTED_NAMES])
-        more = f" and {len(found) - MAX_LISTED_NAMES} more groups" if len(found) > MAX_LISTED_NAMES else ""
         members = [peer for group in found for peer in groups[group]]
         yield advice(
-            f"peers of {names}{more}",
+            f"peers of {abbreviate(found, rest='more groups')}",
             f"use a different store: {_processes_using(members, store)}",
             "configure their store before starting one of their workers here",
         )
 
 
 def _processes_using(members: Sequence[Peer], store: str) -> str:
-    found = [f"{peer.host}:{peer.pid}" for peer in members if peer.store == store]
-    return ", ".join(found[:MAX_LISTED_NAMES]) + (
-        f" and {len(found) - MAX_LISTED_NAMES} more" if len(found) > MAX_LISTED_NAMES else ""
-    )
+    return abbreviate([f"{peer.host}:{peer.pid}" for peer in members if peer.store == store])
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,22 +184,13 @@ def check_memcached_server(server: MemcachedServer, ttl: float, standalone: bool
             subject, f"accepts connections but does not respond like memcached: {server.error}", BYPASS_PROXY_REMEDY
         )
         return
-    yield from _check_latency(server, ttl, subject)
+    yield check_latency(subject, "responds", server.round_trips, ttl)
     yield from _check_identity(server, subject)
     if server.stats:
         yield from _check_memory(server, subject)
     if standalone:  # a quorum does not rely on a server's loss counters or uptime
         yield from _check_losses(server, ttl, subject) if server.stats else ()
         yield from _check_clock(server, subject)
-
-
-def _check_latency(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Finding]:
-    median = statistics.median(server.round_trips)
-    text = f"responds in {median * 1000:.2f} ms (median of {len(server.round_trips)})"
-    if median > ttl / 30:
-        yield advice(subject, f"{text}, which is slow for a {ttl:g} s lease", "use a closer server or a longer lease")
-    else:
-        yield fine(subject, text)
 
 
 def _check_identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
@@ -378,12 +377,8 @@ def _check_permissions(file: SQLiteMeasurements, subject: str) -> Iterator[Findi
 def check_records(unreadable: Sequence[str]) -> Iterator[Finding]:
     """Yield a finding if any group has an unreadable record."""
     if unreadable:
-        more = f" and {len(unreadable) - MAX_LISTED_NAMES} more" if len(unreadable) > MAX_LISTED_NAMES else ""
-        yield danger(
-            "records",
-            f"no leader can be elected in {', '.join(unreadable[:MAX_LISTED_NAMES])}{more}: the record is unreadable",
-            "politics forget GROUP",
-        )
+        text = f"no leader can be elected in {abbreviate(unreadable)}: the record is unreadable"
+        yield danger("records", text, "politics forget GROUP")
 
 
 def check_store_choice(kind: str, named: bool) -> Iterator[Finding]:

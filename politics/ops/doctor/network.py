@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 
-from politics.ops.doctor.findings import Finding, advice, fine
+from politics.ops.doctor.findings import Finding, abbreviate, advice, fine
 
 MACOS_PERMISSION_REMEDY = (
     "grant your terminal app local network access, which a store on the LAN also needs (System Settings > "
@@ -125,5 +125,4 @@ def _count_hosts(number: int) -> str:
 
 
 def _abbreviate(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_LISTED_NAMES} more" if len(names) > MAX_LISTED_NAMES else ""
-    return ", ".join(names[:MAX_LISTED_NAMES]) + more
+    return abbreviate(names, MAX_LISTED_NAMES)

@@ -1,11 +1,10 @@
 """Generic findings about any store, measured through the `Register` interface. Pure."""
 
 import re
-import statistics
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from politics.ops.doctor.findings import Finding, advice, connection_remedy, danger, fine
+from politics.ops.doctor.findings import Finding, advice, check_latency, connection_remedy, danger, fine
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,13 +40,7 @@ def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
         return
     for what, trips in (("a read", server.reads), ("a no-op write", server.swaps)):
         if trips:
-            median = statistics.median(trips)
-            text = f"completes {what} in {median * 1000:.2f} ms (median of {len(trips)})"
-            if median > ttl / 30:
-                slow = f"{text}, which is slow for a {ttl:g} s lease"
-                yield advice(server.kind, slow, "use a closer server or a longer lease")
-            else:
-                yield fine(server.kind, text)
+            yield check_latency(server.kind, f"completes {what}", trips, ttl)
     generation = f", generation {server.generation}" if server.generation else ""
     yield fine(server.kind, f"is the store {server.identity}{generation}")
     if server.hints:

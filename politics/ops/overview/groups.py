@@ -57,13 +57,8 @@ class GroupPoller:
         discovered: Callable[[], list[Peer]],
         few: float = SHOW_ALL_LIMIT,
     ) -> None:
-        self._register, self._where, self._groups, self._discover = (
-            register,
-            where,
-            [*map(check_name, groups)],
-            discovered,
-        )
-        self._few = few
+        self._register, self._where, self._discover, self._few = register, where, discovered, few
+        self._groups = [*map(check_name, groups)]
         self.error, self.status = "", 0
         self.now = 0.0
         """The Unix time of the last poll."""

@@ -1,7 +1,7 @@
 """Human-readable detail lines for a group's row."""
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -69,6 +69,11 @@ def detail_lines(row: dict[str, Any], wide: bool) -> Iterator[str]:
         yield f"{member['host']}:{member['pid']} {activity}"
     for who, assignment in assignments.items():
         yield f"{who} works, on {assignment}"
+
+
+def store_errors(rows: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return the distinct errors of the unreachable rows. Each server of a sharded store can have its own."""
+    return [*dict.fromkeys(row["trouble"] for row in rows if row["state"] == "unreachable")]
 
 
 def last_success(row: Mapping[str, Any]) -> str | None:

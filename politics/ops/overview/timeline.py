@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import Any
 
 from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, Incident, IncidentLog
-from politics.ops.overview.summaries import detail_lines, next_tick, run_outcome
+from politics.ops.overview.summaries import detail_lines, next_tick, run_outcome, store_errors
 from politics.worker.slots import FAILURES_BEFORE_YIELDING
 
 MAX_LEADERSHIPS = 100
@@ -104,6 +104,10 @@ class GroupHistory:
         self._ended: float | None = None  # the last handover, even by a leader that was never observed
         self._has_workers = False  # whether workers use this lease; a free lock is not an incident
 
+    @property
+    def _last(self) -> Leadership | None:
+        return self.leaderships[-1] if self.leaderships else None
+
     def update(self, row: dict[str, Any], now: float) -> None:
         """Update the history with a row from `GroupPoller.poll`."""
         if row["state"] == "unreachable" and not self._stale:
@@ -115,7 +119,7 @@ class GroupHistory:
             return
         before, self._row = self._row, row
         self._has_workers |= bool(row["members"]) or row.get("slot") is not None or "tick" in row or "shards" in row
-        last = self.leaderships[-1] if self.leaderships else None
+        last = self._last
         if row["leader"]:
             if last is None or last.fence != row["fence"]:
                 last = self._record_election(last, before, now)
@@ -137,7 +141,7 @@ class GroupHistory:
 
     def _free_since(self) -> float | None:
         """Return when the last leadership ended, even if it started and ended between two polls."""
-        last = self.leaderships[-1] if self.leaderships else None
+        last = self._last
         if last is None or (self._row["state"] == "open" and self._row["fence"] > last.fence):
             return self._ended
         return last.until
@@ -213,7 +217,7 @@ class GroupHistory:
         elif state == "new":
             yield "newborn", (None, f"No leader yet.{who}")
         elif state == "no leader":
-            last = self.leaderships[-1] if self.leaderships else None
+            last = self._last
             why = "the last leader has handed over"
             if last and last.end == SILENT:
                 why = self._explain_expiry(last)
@@ -231,7 +235,7 @@ class GroupHistory:
 
     def state(self, now: float) -> str:
         """Return the group's state, as a JSON value for the dashboard."""
-        row, last = self._row, self.leaderships[-1] if self.leaderships else None
+        row, last = self._row, self._last
         if row["state"] == "sharded" and not row["shards"]["owners"] and not row["members"]:
             return "sharded" if self._required or now - row["written"] < UNUSED_AFTER_SECONDS else "not in use"
         if row["state"] in ("sharded", "unreadable", "unreachable"):
@@ -256,7 +260,7 @@ class GroupHistory:
     def to_json(self, now: float) -> dict[str, Any]:
         """Serialize the group for the dashboard."""
         row, state = self._row, self.state(now)
-        last = self.leaderships[-1] if self.leaderships else None
+        last = self._last
         since = last.since if last and state == "led" else self._free_since()
         following = row.get("next") or (row["ends"] if row.get("ends", MAX_TIMESTAMP) < MAX_TIMESTAMP else None)
         interrupted = state == "no leader" and row.get("work") == "running"
@@ -321,17 +325,14 @@ class History:
 
     def update(self, rows: Sequence[dict[str, Any]], now: float) -> None:
         """Update the history with the rows from `GroupPoller.poll`."""
-        if (
-            now < self._polled_at - MIN_INCIDENT_SECONDS
-        ):  # the clock was set back, so the history would lie in the future
+        if now < self._polled_at - MIN_INCIDENT_SECONDS:  # the clock was set back: the history lies in the future
             self._reset()
             self._polled_at = now
         now = self._polled_at = max(now, self._polled_at)
-        silent = [row["trouble"] for row in rows if row["state"] == "unreachable"]
-        self._incidents.update(
-            "", {"store": (self._responded_at, f"The store is unreachable: {silent[0]}")} if silent else {}, now
-        )
-        self._responded_at = self._responded_at if silent else now
+        errors = store_errors(rows)
+        outage = {"store": (self._responded_at, f"The store is unreachable: {errors[0]}")} if errors else {}
+        self._incidents.update("", outage, now)
+        self._responded_at = self._responded_at if errors else now
         found = {row["group"]: row for row in rows if row["group"] is not None}
         for group, row in found.items():
             if group not in self.groups:
