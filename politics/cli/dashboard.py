@@ -27,14 +27,12 @@ MIN_TOKEN_LENGTH = 16
 
 def dashboard(
     groups: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="GROUP", help="The groups to show. Default: all known groups."),
+        list[str] | None, typer.Argument(metavar="GROUP", help="The groups to show. Default: all known groups.")
     ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
     database: Annotated[
-        str | None,
-        typer.Option("--jobs", metavar="URL", help="The job database. Default: $POLITICS_JOBS."),
+        str | None, typer.Option("--jobs", metavar="URL", help="The job database. Default: $POLITICS_JOBS.")
     ] = None,
     host: Annotated[
         str, typer.Option(help="The address to bind. Use 0.0.0.0 for all interfaces.", metavar="ADDRESS")
@@ -42,10 +40,7 @@ def dashboard(
     port: Annotated[int, typer.Option(help="The port to bind. 0 picks a free one.", min=0, max=65535)] = DEFAULT_PORT,
     name: Annotated[
         list[str] | None,
-        typer.Option(
-            metavar="NAME",
-            help="Also accept this host name, e.g. behind a reverse proxy. Repeatable.",
-        ),
+        typer.Option(metavar="NAME", help="Also accept this host name, e.g. behind a reverse proxy. Repeatable."),
     ] = None,
     token: Annotated[
         str,

@@ -29,10 +29,7 @@ def _feeds() -> None:
 
 
 def list_(
-    feed: FeedArgument,
-    store: StoreOption = None,
-    servers: ServersOption = None,
-    as_json: JsonOption = False,
+    feed: FeedArgument, store: StoreOption = None, servers: ServersOption = None, as_json: JsonOption = False
 ) -> None:
     """List the failed items of FEED.
 

@@ -15,15 +15,7 @@ from election.durations import format_duration
 from election.record import Record, check_name, decode, is_usable, reject_newer_format
 from election.register import with_default_methods
 from election.removal import find_removable, remove
-from politics.cli.common import (
-    ServersOption,
-    StoreOption,
-    fail,
-    open_store,
-    out,
-    print_wrapped,
-    store_options,
-)
+from politics.cli.common import ServersOption, StoreOption, fail, open_store, out, print_wrapped, store_options
 from politics.cli.durations import DURATION, duration
 from politics.ops.command.leases import is_unused
 from politics.ops.overview.control import retire, send_commands, suggest_group
@@ -116,7 +108,7 @@ def forget(
     else:
         print_wrapped(
             "the old record had no fencing token: the next one will be larger than any that the next leader has seen, "
-            f"and than its wall clock in milliseconds (about {wall_ms()})",
+            f"and than its wall clock in milliseconds (about {wall_ms()})"
         )
 
 

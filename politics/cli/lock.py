@@ -9,16 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from discovery.signals import SignalQueue
-from election import (
-    LeadershipLost,
-    LeaseTerm,
-    Lock,
-    NotElected,
-    ReadWriteLock,
-    Semaphore,
-    StoreUnavailable,
-    look,
-)
+from election import LeadershipLost, LeaseTerm, Lock, NotElected, ReadWriteLock, Semaphore, StoreUnavailable, look
 from election.clock import SystemClock, wall_ms
 from election.durations import format_duration
 from election.locks.lock import MAX_PERMITS
@@ -90,18 +81,13 @@ HoldOption = Annotated[
 TimeLimitOption = Annotated[
     float | None,
     typer.Option(
-        parser=parse_period,
-        help="Stop COMMAND if it runs longer than this.",
-        metavar=DURATION,
-        show_default="no limit",
+        parser=parse_period, help="Stop COMMAND if it runs longer than this.", metavar=DURATION, show_default="no limit"
     ),
 ]
 OncePerOption = Annotated[
     float | None,
     typer.Option(
-        parser=parse_period,
-        help="Skip COMMAND if it already succeeded in this period, e.g. 1d.",
-        metavar=DURATION,
+        parser=parse_period, help="Skip COMMAND if it already succeeded in this period, e.g. 1d.", metavar=DURATION
     ),
 ]
 PermitsOption = Annotated[
@@ -118,15 +104,9 @@ PermitsOption = Annotated[
 ]
 
 
-SharedOption = Annotated[
-    bool,
-    typer.Option("-s", "--shared", help="Take a shared (read) lock."),
-]
+SharedOption = Annotated[bool, typer.Option("-s", "--shared", help="Take a shared (read) lock.")]
 
-QuietOption = Annotated[
-    bool,
-    typer.Option("--quiet", help="Print nothing if the lock is held or COMMAND is skipped."),
-]
+QuietOption = Annotated[bool, typer.Option("--quiet", help="Print nothing if the lock is held or COMMAND is skipped.")]
 
 
 def lock(

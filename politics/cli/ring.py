@@ -28,8 +28,7 @@ def ring(
     host: Annotated[
         list[str] | None,
         typer.Option(
-            metavar="HOST[:PORT]",
-            help="The address to bind (default: all). With --list, a host to query; repeatable.",
+            metavar="HOST[:PORT]", help="The address to bind (default: all). With --list, a host to query; repeatable."
         ),
     ] = None,
     verbose: Annotated[bool, typer.Option("--verbose", help="Print services as they are added and removed.")] = False,

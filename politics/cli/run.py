@@ -43,10 +43,7 @@ Targets = Annotated[
 LogLevelOption = Annotated[
     LogLevel,
     typer.Option(
-        help="The minimum level to log.",
-        metavar="debug|info|warning|error",
-        case_sensitive=False,
-        show_default="info",
+        help="The minimum level to log.", metavar="debug|info|warning|error", case_sensitive=False, show_default="info"
     ),
 ]
 

@@ -42,8 +42,7 @@ def next(  # noqa: A001 - the command's name
     target: Annotated[
         str,
         typer.Argument(
-            metavar="TARGET",
-            help="A quoted cron expression, or a worker or Scheduler as for `politics run`.",
+            metavar="TARGET", help="A quoted cron expression, or a worker or Scheduler as for `politics run`."
         ),
     ],
     number: Annotated[
@@ -54,8 +53,7 @@ def next(  # noqa: A001 - the command's name
         typer.Option(help="Start after this time, e.g. 2026-11-24T03:00:00Z.", metavar="INSTANT", show_default="now"),
     ] = None,
     timezone: Annotated[
-        str | None,
-        typer.Option(help="The time zone of a cron expression.", metavar="NAME", show_default="UTC"),
+        str | None, typer.Option(help="The time zone of a cron expression.", metavar="NAME", show_default="UTC")
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print a JSON array of UTC times.")] = False,
 ) -> None:

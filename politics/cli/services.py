@@ -82,12 +82,7 @@ def services(
 
 
 @with_option_groups
-def lookup(
-    url: UrlArgument,
-    timeout: TimeoutOption = BROWSE_SECONDS,
-    *,
-    where: RegistryOptions,
-) -> None:
+def lookup(url: UrlArgument, timeout: TimeoutOption = BROWSE_SECONDS, *, where: RegistryOptions) -> None:
     """Print a service's address.
 
     Exits with 1 if the service is not found, unhealthy or on loan.
@@ -102,8 +97,7 @@ def call(
     url: UrlArgument,
     method: Annotated[str, typer.Argument(metavar="METHOD", help="A public method of the service.")],
     arguments: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="ARG", help="A JSON value or a plain string."),
+        list[str] | None, typer.Argument(metavar="ARG", help="A JSON value or a plain string.")
     ] = None,
     timeout: TimeoutOption = BROWSE_SECONDS,
     within: Annotated[

@@ -12,14 +12,7 @@ from election import Register, look
 from election.clock import SystemClock, wall_ms
 from election.record import Record
 from politics.cli import common
-from politics.cli.common import (
-    ServersOption,
-    StoreOption,
-    open_store,
-    print_error,
-    print_wrapped,
-    store_retry_policy,
-)
+from politics.cli.common import ServersOption, StoreOption, open_store, print_error, print_wrapped, store_retry_policy
 from politics.cli.durations import DURATION, duration
 from politics.cli.schedules import parse_instant
 from politics.ops.overview.control import send_trigger

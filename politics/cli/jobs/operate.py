@@ -86,11 +86,7 @@ def warn_if_unknown_queue(admin: JobAdmin, queue: str) -> None:
 
 
 @command
-def stats(
-    database: DatabaseOption = None,
-    watch: WatchOption = False,
-    as_json: JsonOption = False,
-) -> None:
+def stats(database: DatabaseOption = None, watch: WatchOption = False, as_json: JsonOption = False) -> None:
     """Show job counts by queue and state, and the oldest job's wait.
 
     `done` counts only retained jobs, by default from the last hour. --watch also shows jobs finished per second.
@@ -242,8 +238,7 @@ def apply_to_jobs(numbers: list[int], act: Callable[[int], bool], done: str, fai
 def retry(
     job: Annotated[list[int] | None, typer.Argument(metavar="JOB", help="The job IDs.")] = None,
     dead: Annotated[
-        str | None,
-        typer.Option("--dead", metavar="QUEUE", help="Retry all dead letters in this queue."),
+        str | None, typer.Option("--dead", metavar="QUEUE", help="Retry all dead letters in this queue.")
     ] = None,
     database: DatabaseOption = None,
 ) -> None:
@@ -288,11 +283,7 @@ def cancel(job: JobArguments, database: DatabaseOption = None) -> None:
 
 
 @command
-def purge(
-    queue: QueueArgument,
-    state: StateOption = None,
-    database: DatabaseOption = None,
-) -> None:
+def purge(queue: QueueArgument, state: StateOption = None, database: DatabaseOption = None) -> None:
     """Delete a queue's dead letters, or its jobs in other states.
 
     Example: politics jobs purge letters --state waiting,later

@@ -45,8 +45,7 @@ CHILD_SCRIPT = (
 
 def work(
     target: Annotated[
-        str,
-        typer.Argument(metavar="TARGET", help="Your Jobs object: package.module:jobs or path/to/file.py:jobs."),
+        str, typer.Argument(metavar="TARGET", help="Your Jobs object: package.module:jobs or path/to/file.py:jobs.")
     ],
     queues: Annotated[
         str | None,
