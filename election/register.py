@@ -195,6 +195,10 @@ class Register(Protocol):
 class FullRegister(Register, Protocol):
     """A `Register` with optional extra methods. They are separate because custom stores implement `Register`."""
 
+    def shard(self, name: str) -> Register:
+        """Return this register: by default a store is not sharded."""
+        return self
+
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
         """Return the `read` result for each name. Raises if any of them cannot be read."""
         return [self.read(name) for name in names]
@@ -231,10 +235,14 @@ def with_default_methods(register: Register) -> FullRegister:
 
 
 class BatchRegister(FullRegister):
-    """Base class for adapters that batch requests. Subclasses implement `versions_batch` and `swap_batch`."""
+    """Base class for adapters that batch requests. Subclasses implement the `*_batch` methods."""
 
     batch_size = 256
     """The most cells per request. The responses must fit in a socket buffer, so that neither side blocks on send."""
+
+    @abc.abstractmethod
+    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
+        """Return the `read` result for each name, for at most `batch_size` names."""
 
     @abc.abstractmethod
     def versions_batch(self, names: Sequence[str]) -> list[Any | None]:
@@ -251,13 +259,9 @@ class BatchRegister(FullRegister):
             StoreUnavailable: the outcome of every swap without a result is unknown.
         """
 
-    def shard(self, name: str) -> "BatchRegister":
-        """Return this register."""
-        return self
-
-    def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Return the `read` result for each name, for at most `batch_size` names."""
-        return [self.read(name) for name in names]
+    def read(self, name: str) -> Cell | None:
+        """Read one cell, as a batch of one."""
+        return self.read_batch([name])[0]
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells in batches."""

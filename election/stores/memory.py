@@ -30,10 +30,6 @@ class MemoryRegister(FullRegister):
         """Return an ID that is unique to this register and process."""
         return f"memory:{self._identity}:{os.getpid()}"
 
-    def shard(self, name: str) -> "MemoryRegister":
-        """Return self: this store is not sharded."""
-        return self
-
     def read(self, name: str) -> Cell | None:
         """Return the cell, or None if it does not exist."""
         return self._cells.get(name)

@@ -24,7 +24,7 @@ from sqlalchemy import Connection, Double, literal_column
 from election.errors import StoreUnavailable, StoreUnusable
 from election.stores.mysql import access
 from election.stores.mysql.session import open_connection
-from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, POLL_SECONDS, DatabaseServer
+from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, DatabaseServer
 
 NOW = literal_column("(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)", Double)
 """Unix time, regardless of the session's time zone."""
@@ -183,12 +183,6 @@ class MySQLServer(DatabaseServer):
     def is_conflict(self, error: BaseException) -> bool:
         """Return whether there was a deadlock, a conflicting write in a cluster, or a switchover before the write."""
         return isinstance(error, _Demoted) or (bool(error.args) and error.args[0] in (1020, 1213, 3101))
-
-    def changes(self, stop: threading.Event) -> Iterator[None]:
-        """Yield at a fixed interval, because MySQL has no change notifications."""
-        yield
-        while not stop.wait(POLL_SECONDS):
-            yield
 
 
 def _is_read_only(connection: Any) -> bool:

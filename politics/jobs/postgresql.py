@@ -17,7 +17,7 @@ from sqlalchemy import Connection, func, select
 
 from election.stores.idle_connection import is_readable
 from election.stores.postgresql.session import TimeoutConnection, parse
-from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, POLL_SECONDS, TRANSACTION_TIMEOUT_SECONDS, DatabaseServer
+from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, TRANSACTION_TIMEOUT_SECONDS, DatabaseServer
 from politics.jobs.tables import metadata
 
 CHANNEL = "politics_jobs"
@@ -91,9 +91,7 @@ class PostgreSQLServer(DatabaseServer):
         with contextlib.closing(self._connect(self._connect_timeout)) as session:
             if session.execute("SELECT pg_backend_pid()").fetchone() != (session.info.backend_pid,):
                 # Behind a pooler, poll: notifications are not forwarded, and `LISTEN` would leak into a shared session.
-                yield
-                while not stop.wait(POLL_SECONDS):
-                    yield
+                yield from super().changes(stop)
                 return
             notifications, probed_at = list[object](), time.monotonic()
             session.add_notify_handler(notifications.append)

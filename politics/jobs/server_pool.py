@@ -111,9 +111,11 @@ class DatabaseServer(abc.ABC):
     def is_conflict(self, error: BaseException) -> bool:
         """Return whether the error means that a conflict rolled back the whole transaction."""
 
-    @abc.abstractmethod
     def changes(self, stop: threading.Event) -> Iterator[None]:
-        """Yield once, then whenever a job may have been enqueued, until `stop` is set."""
+        """Yield once, then whenever a job may have been enqueued, until `stop` is set. By default this polls."""
+        yield
+        while not stop.wait(POLL_SECONDS):
+            yield
 
     @contextlib.contextmanager
     def connect_deadline(self, seconds: float) -> Iterator[None]:

@@ -125,12 +125,8 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
         return store_identity("etcd", self._execute(lambda _: [create_if_missing], parse))
 
-    def read(self, name: str) -> Cell | None:
-        """Return the cell, or None if it does not exist. The read is linearizable."""
-        return self.read_batch([name])[0]
-
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Read the cells in one transaction."""
+        """Read the cells in one linearizable transaction."""
         cells, generation = self._ranges(names, keys_only=False)
         return [Cell(item[0], (generation, item[1])) if item else None for item in cells]
 

@@ -68,10 +68,6 @@ class KubernetesRegister(FullRegister):
             raise StoreUnavailable("Kubernetes: the Lease with this store's identity was just deleted")
         return store_identity("kubernetes", version.uid.replace("-", "").encode())
 
-    def shard(self, name: str) -> "KubernetesRegister":
-        """Return this register."""
-        return self
-
     def read(self, name: str) -> Cell | None:
         """Return the cell, or None if its Lease does not exist."""
         return self._session.get().request("GET", object_name(name), parse=to_cell)

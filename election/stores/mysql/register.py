@@ -123,10 +123,6 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         ((_, rows),) = self._execute(_READ_METADATA)
         return store_identity("mysql", rows[0][0].partition(b" ")[0] if rows else b"")
 
-    def read(self, name: str) -> Cell | None:
-        """Return the cell, or None if it does not exist."""
-        return self.read_batch([name])[0]
-
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells in one statement."""
         # One byte over the limit is enough to detect an oversized cell.

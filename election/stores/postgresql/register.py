@@ -132,10 +132,6 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
             cell = self.read(IDENTITY_ROW)
         return store_identity("postgresql", cell.data if cell else b"")
 
-    def read(self, name: str) -> Cell | None:
-        """Return the cell, or None if it does not exist."""
-        return self.read_batch([name])[0]
-
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells in one statement."""
         # One byte over the limit is enough to detect an oversized cell.

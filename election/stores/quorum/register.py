@@ -76,12 +76,11 @@ class QuorumRegister(BatchRegister):
             cell = self.read(IDENTITY_KEY)
         return store_identity("quorum", cell.data)
 
-    def read(self, name: str) -> Cell | None:
-        """Return the cell that a majority agrees on, or None if a majority has lost it or never had it."""
-        return self.read_batch([name])[0]
-
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Read the cells, with one pipelined write per server."""
+        """Return the cells that a majority agrees on, with one pipelined write per server.
+
+        A cell is None if a majority has lost it or never had it.
+        """
         return [Cell(*found) if found else None for found in self._read_settled(names)]
 
     def versions_batch(self, names: Sequence[str]) -> list[Version | None]:

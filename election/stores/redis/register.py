@@ -246,10 +246,6 @@ class RedisRegister(BatchRegister):
         _, name = self._use(_Server.pipeline, [(b"SET", PREFIX, ours, b"NX"), (b"GET", PREFIX)])
         return store_identity("redis", name or b"")
 
-    def read(self, name: str) -> Cell | None:
-        """Return the cell, or None if it does not exist."""
-        return self.read_batch([name])[0]
-
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells in one round trip."""
         # One byte over the limit is enough to detect an oversized cell.

@@ -231,10 +231,6 @@ class SQLiteRegister(FullRegister):
         raw: bytes = self._store_metadata("CAST(identity AS BLOB)")
         return store_identity("sqlite", raw.removeprefix(b"sqlite:"))
 
-    def shard(self, name: str) -> "SQLiteRegister":
-        """Return self: this store is not sharded."""
-        return self
-
     def generation(self, version: Version) -> str:
         """Return the generation of `version`. Copies and restored backups have different generations."""
         return version[0]

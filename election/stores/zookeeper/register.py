@@ -146,16 +146,12 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
         return store_identity("zookeeper", self._execute(work))
 
-    def read(self, name: str) -> Cell | None:
-        """Return the cell, or None if it does not exist, after syncing the server with its leader."""
-        return self.read_batch([name])[0]
-
     def versions_batch(self, names: Sequence[str]) -> list[ZooKeeperVersion | None]:
         """Read the versions in one round trip."""
         return [cell.version if cell else None for cell in self.read_batch(names)]
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
-        """Read the cells in one round trip."""
+        """Read the cells in one round trip, after syncing the server with its leader."""
 
         def cell(connection: ZooKeeperConnection, name: str, request: Any) -> Cell | None:
             node = connection.result_or_none(request)
