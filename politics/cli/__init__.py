@@ -15,7 +15,7 @@ from typing import Annotated, Any
 
 import typer
 
-from politics.cli.usage import Command, HealthCheckCommand, NegativeNumberCommand, RootGroup, split_help
+from politics.cli.usage import Command, Group, HealthCheckCommand, NegativeNumberCommand, RootGroup, split_help
 
 __all__ = ["COMMANDS", "app", "load", "main"]
 
@@ -73,14 +73,16 @@ class _LazyCommands(RootGroup):
 
 def load(name: str) -> Any:
     """Import the command `name` and return it as a click command."""
-    function = getattr(importlib.import_module(f"politics.cli.{COMMANDS[name][0]}"), name)
-    if isinstance(function, typer.Typer):  # it has subcommands
-        return typer.main.get_command(function)
-    single = typer.Typer(add_completion=False, **SETTINGS)
+    module, summary = COMMANDS[name]
+    found = getattr(importlib.import_module(f"politics.cli.{module}"), name)
+    is_group = isinstance(found, tuple)  # of subcommands
+    group: dict[str, Any] = {"name": name, "cls": Group, "help": summary, "no_args_is_help": True} if is_group else {}
+    commands = typer.Typer(add_completion=False, **group, **SETTINGS)
     cls = {"call": NegativeNumberCommand, "status": HealthCheckCommand}.get(name, Command)
-    # `python -OO` strips docstrings.
-    single.command(name, cls=cls, **split_help(function.__doc__ or COMMANDS[name][1]))(function)
-    return typer.main.get_command(single)
+    for function in found if is_group else [found]:
+        # `python -OO` strips docstrings.
+        commands.command(function.__name__.rstrip("_"), cls=cls, **split_help(function.__doc__ or summary))(function)
+    return typer.main.get_command(commands)
 
 
 app = typer.Typer(name="politics", cls=_LazyCommands, no_args_is_help=True, **SETTINGS)

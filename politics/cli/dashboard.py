@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import queue
 import signal
 import socket
 from typing import TYPE_CHECKING, Annotated
@@ -13,10 +12,9 @@ from discovery.signals import SignalQueue
 from election.stores.install_hints import install_command
 from politics.cli.common import ServersOption, StoreOption, bind_error_reason, out, store_address
 from politics.cli.jobs import require_extra
+from politics.cli.leased_command import notifying_systemd
 from politics.cli.logs import LogLevel, configure
 from politics.cli.readonly import existing_register
-from politics.runtime.systemd import ServiceManager
-from politics.settings import service_manager
 
 if TYPE_CHECKING:
     from politics.jobs.admin import JobAdmin
@@ -96,20 +94,8 @@ def dashboard(
         url_host = {"0.0.0.0": socket.gethostname(), "::": socket.gethostname()}.get(host, host)
         url_host = f"[{url_host}]" if ":" in url_host else url_host
         out.print(f"dashboard on http://{url_host}:{bound_port}/")
-        _wait_for_signal(signals)
-
-
-def _wait_for_signal(signals: SignalQueue) -> None:
-    """Wait for a signal, sending readiness and watchdog notifications to systemd."""
-    manager = ServiceManager(*service_manager())
-    manager.notify("READY=1")
-    while True:
-        try:
-            signals.get(timeout=manager.period)
-        except queue.Empty:
-            manager.notify("WATCHDOG=1")
-        else:
-            return manager.notify("STOPPING=1")
+        with notifying_systemd():
+            signals.get()
 
 
 def _open_job_admin(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":

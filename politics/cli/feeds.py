@@ -9,23 +9,14 @@ import typer
 from election import ask_to_resign
 from election.cell import write_orders
 from election.record import State, check_name
-from politics.cli import SETTINGS
 from politics.cli.common import ServersOption, StoreOption, aligned, fail, open_store, out, styled
 from politics.cli.options import JsonOption
 from politics.cli.readonly import existing_register
-from politics.cli.usage import Command, Group, split_help
 from politics.sharing.feeds.attempts import AttemptState
 from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.state import RETRY_REQUEST_KEY
 
 FeedArgument = Annotated[str, typer.Argument(metavar="FEED", help="The name of the feed.")]
-
-feeds = typer.Typer(name="feeds", cls=Group, add_completion=False, no_args_is_help=True, **SETTINGS)
-
-
-@feeds.callback()
-def _feeds() -> None:
-    """Manage failed feed items."""
 
 
 def list_(
@@ -81,5 +72,5 @@ def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption 
     out.print(f"{feed}: items to be retried{when}: {count}")
 
 
-for _name, _function in (("list", list_), ("retry", retry)):
-    feeds.command(_name, cls=Command, **split_help(_function.__doc__ or ""))(_function)
+feeds = (list_, retry)
+"""The subcommands."""

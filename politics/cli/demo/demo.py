@@ -7,7 +7,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import NoReturn
 
 from rich.live import Live
 
@@ -81,7 +80,7 @@ def _show_election(cluster: Cluster) -> None:
     items = [item for worker in cluster.workers for item in worker.items]
     done = len(list(cluster.directory.glob("done/*")))
     if done != ITEMS or len(items) != len(set(items)) or cluster.fences != sorted(cluster.fences):
-        _fail(f"{done} of {ITEMS} items were processed. Reported: {items}, with fencing tokens {cluster.fences}")
+        fail(f"{done} of {ITEMS} items were processed. Reported: {items}, with fencing tokens {cluster.fences}")
     cluster.narrate(f"all {ITEMS} items were processed exactly once, by one leader at a time", "green")
 
 
@@ -128,7 +127,7 @@ def _run_politics(cluster: Cluster, *arguments: str, exit_code: int = 0) -> None
     for line in output.splitlines():
         out.print(wrapped(styled(" " * 9, (line, "cyan")), out, 9))
     if process.returncode != exit_code:
-        _fail(f"`politics {arguments[0]}` exited with {process.returncode} instead of {exit_code}")
+        fail(f"`politics {arguments[0]}` exited with {process.returncode} instead of {exit_code}")
 
 
 def _heading(text: str) -> None:
@@ -138,8 +137,4 @@ def _heading(text: str) -> None:
 
 def _expect(cluster: Cluster, condition: Callable[[], object], what: str) -> None:
     if not cluster.wait_until(condition):
-        _fail(f"Timed out waiting for {what}. Run `politics doctor` to check this host")
-
-
-def _fail(message: str) -> NoReturn:
-    fail(message)
+        fail(f"Timed out waiting for {what}. Run `politics doctor` to check this host")

@@ -15,12 +15,10 @@ from rich.text import Text
 
 from election import BadPolicy
 from election.durations import format_duration
-from politics.cli import SETTINGS
 from politics.cli.common import aligned, err, fail, out, print_error, styled
 from politics.cli.jobs import require_extra
 from politics.cli.options import JsonOption, WatchOption
 from politics.cli.refresh import refresh_forever
-from politics.cli.usage import Command, Group, split_help
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs.admin import JobAdmin, JobDetails, QueueStats
@@ -53,20 +51,6 @@ StateOption = Annotated[
 MAX_DATA_LENGTH = 60
 """Tables truncate a job's data to this length. `politics jobs show` prints all of it."""
 
-jobs = typer.Typer(name="jobs", cls=Group, add_completion=False, no_args_is_help=True, **SETTINGS)
-
-
-def command(function: Callable[..., None]) -> Callable[..., None]:
-    """Register a function as a subcommand, using its docstring as the help."""
-    name = function.__name__.rstrip("_")
-    jobs.command(name, cls=Command, **split_help(function.__doc__ or ""))(function)
-    return function
-
-
-@jobs.callback()
-def _jobs() -> None:
-    """Manage job queues."""
-
 
 @contextlib.contextmanager
 def open_admin(url: str | None) -> Iterator[JobAdmin]:
@@ -85,7 +69,6 @@ def warn_if_unknown_queue(admin: JobAdmin, queue: str) -> None:
         print_error(f"Queue {queue!r} has no jobs. Other queues: {', '.join(queues) or 'none'}")
 
 
-@command
 def stats(database: DatabaseOption = None, watch: WatchOption = False, as_json: JsonOption = False) -> None:
     """Show job counts by queue and state, and the oldest job's wait.
 
@@ -124,7 +107,6 @@ def table(found: list[QueueStats], before: dict[str, int]) -> Text:
     return Text("\n").join(lines) if rows else styled("no jobs")
 
 
-@command
 def list_(
     database: DatabaseOption = None,
     queue: QueueOption = None,
@@ -195,7 +177,6 @@ def json_row(job: JobDetails) -> dict[str, Any]:
     return row | times | {"result": result if done else None, "progress": None if done else result}
 
 
-@command
 def show(
     job: Annotated[int, typer.Argument(metavar="JOB", help="The job ID.")],
     database: DatabaseOption = None,
@@ -234,7 +215,6 @@ def apply_to_jobs(numbers: list[int], act: Callable[[int], bool], done: str, fai
         raise typer.Exit(1)
 
 
-@command
 def retry(
     job: Annotated[list[int] | None, typer.Argument(metavar="JOB", help="The job IDs.")] = None,
     dead: Annotated[
@@ -272,7 +252,6 @@ def sum_with_progress(changes: Iterator[int]) -> int:
     return total
 
 
-@command
 def cancel(job: JobArguments, database: DatabaseOption = None) -> None:
     """Cancel jobs and move them to the dead-letter queue.
 
@@ -282,7 +261,6 @@ def cancel(job: JobArguments, database: DatabaseOption = None) -> None:
         apply_to_jobs(job, admin.cancel, "canceled", "does not exist or has already finished")
 
 
-@command
 def purge(queue: QueueArgument, state: StateOption = None, database: DatabaseOption = None) -> None:
     """Delete a queue's dead letters, or its jobs in other states.
 
@@ -295,7 +273,6 @@ def purge(queue: QueueArgument, state: StateOption = None, database: DatabaseOpt
     out.print(f"{queue}: jobs deleted ({', '.join(map(str, states))}): {total}")
 
 
-@command
 def pause(queue: QueueArgument, database: DatabaseOption = None) -> None:
     """Stop starting a queue's jobs. Running jobs continue."""
     with open_admin(database) as admin:
@@ -304,10 +281,13 @@ def pause(queue: QueueArgument, database: DatabaseOption = None) -> None:
     out.print(f"{queue} is paused: new jobs are accepted but not started")
 
 
-@command
 def resume(queue: QueueArgument, database: DatabaseOption = None) -> None:
     """Resume a paused queue."""
     with open_admin(database) as admin:
         warn_if_unknown_queue(admin, queue)
         admin.pause(queue, False)
     out.print(f"{queue} is resumed")
+
+
+jobs = (stats, list_, show, retry, cancel, purge, pause, resume)
+"""The subcommands."""
