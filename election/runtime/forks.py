@@ -24,7 +24,9 @@ locks that OpenSSL takes while it creates a TLS context.
 
 _generation, _pid = 0, getpid()
 _pid_check_lock = threading.Lock()
-_callbacks: set[Callable[[], Callable[[], object] | None]] = set()
+_functions: list[Callable[[], object]] = []
+# Not `WeakMethod`, whose callback can print an AttributeError while the interpreter exits.
+_methods: weakref.WeakKeyDictionary[object, set[Callable[[object], object]]] = weakref.WeakKeyDictionary()
 
 
 class ProcessLocal(Generic[T]):
@@ -119,17 +121,21 @@ def call_after_fork(function: Callable[[], object]) -> None:
     Use it to close inherited sockets promptly. A daemonizing child may close all descriptors and reuse their numbers,
     and a late close would then hit the wrong file. Bound methods are held weakly.
     """
-    _callbacks.add(
-        weakref.WeakMethod(function, _callbacks.discard) if isinstance(function, MethodType) else lambda: function
-    )
+    if isinstance(function, MethodType):
+        _methods.setdefault(function.__self__, set()).add(function.__func__)
+    else:
+        _functions.append(function)
 
 
 def _after_fork() -> None:
     global _generation, _pid
     _generation, _pid = _generation + 1, getpid()
-    for call in tuple(_callbacks):
-        if function := call():
-            function()
+    for function in _functions:
+        function()
+    for reference in _methods.keyrefs():  # a copy, because a callback may register or drop other owners
+        if (owner := reference()) is not None:
+            for method in _methods[owner]:
+                method(owner)
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork

@@ -131,3 +131,17 @@ def test_process_local_is_rebuilt_once_in_a_child():
     expression = "owner.pids.peek(), owner.pids.get() == [os.getpid()], owner.pids.get() is owner.pids.peek()"
     assert in_child(expression, owner) == b"(None, True, True)"
     assert owner.pids.peek() == [os.getpid()]
+
+
+def test_fork_callbacks_print_nothing_at_exit():
+    script = """
+from discovery import Registry
+
+class Service:
+    def ping(self): ...
+
+with Registry("shop") as registry:
+    registry.register("Service", Service())
+"""
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert "Exception ignored" not in result.stderr
