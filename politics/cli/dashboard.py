@@ -94,8 +94,9 @@ def dashboard(
         url_host = {"0.0.0.0": socket.gethostname(), "::": socket.gethostname()}.get(host, host)
         url_host = f"[{url_host}]" if ":" in url_host else url_host
         out.print(f"dashboard on http://{url_host}:{bound_port}/")
-        with notifying_systemd():
+        with notifying_systemd() as systemd:
             signals.get()
+            systemd.notify("STOPPING=1")
 
 
 def _open_job_admin(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":

@@ -65,7 +65,7 @@ def signals_to_handle() -> Sequence[int]:
 
 
 @contextlib.contextmanager
-def notifying_systemd() -> Iterator[None]:
+def notifying_systemd() -> Iterator[ServiceManager]:
     """Report readiness to systemd, even on standby, and send watchdog pings until the block exits."""
     manager, done = ServiceManager(*service_manager()), threading.Event()
 
@@ -77,7 +77,7 @@ def notifying_systemd() -> Iterator[None]:
     if math.isfinite(manager.period):
         threading.Thread(target=send_heartbeats, daemon=True).start()
     try:
-        yield
+        yield manager
     finally:
         done.set()
 
