@@ -14,8 +14,8 @@ from unittest.mock import patch
 
 from pymemcache.client.base import Client
 
-import election.stores.memcached.register
 from election.register import store_identity
+from election.stores import connection_holder
 from election.stores.access import ServerAccess
 from election.stores.memcached import connection
 from election.stores.memcached.connection import IDENTITY_KEY, epoch_flags
@@ -23,7 +23,7 @@ from election.stores.memcached.protocol import CachedItem, format_item_response,
 from election.stores.memcached.register import DATA_LOSS_STATS, MemcachedRegister
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import TIMEOUT, TTL, Store
-from tests.simulation.threads import Process, Threading, simulate
+from tests.simulation.threads import Process, Threading
 from tests.simulation.world import Fault, World
 
 PROXY_FAULTS = (
@@ -74,12 +74,7 @@ class ProxyWorld(World):
 
     @contextlib.contextmanager
     def _patched(self) -> Iterator[None]:
-        place = election.stores.memcached.register
-        with (
-            super()._patched(),
-            patch.object(place, "threading", Threading()),
-            simulate(place, "fork_detector", self.fork_detector),
-        ):
+        with super()._patched(), patch.object(connection_holder, "threading", Threading()):
             yield
 
     def link(self, process: Process) -> MemcachedRegister:  # type: ignore[override]
@@ -148,10 +143,9 @@ class Link(MemcachedRegister):
 
     def __init__(self, process: Process) -> None:
         super().__init__("simulated", 1, TIMEOUT, Access(process))  # type: ignore[arg-type]
-        self._checked = True  # there is one server
-
-    def _is_readable(self) -> bool:
-        return False
+        holder = self._holder.get()
+        holder.checked = True  # there is one server
+        holder._readable = lambda _: False  # the proxy never closes a connection
 
 
 class Access:

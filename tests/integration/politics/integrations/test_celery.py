@@ -96,7 +96,8 @@ class Beats:
         """Kill all beats and return the number of leader changes, each of which may duplicate one tick."""
         for beat in self.running:
             beat.kill()
-        return sum(beat.result()[1].count("is the leader") for beat in self.running) - 1
+        logs = "".join(beat.result()[1] for beat in self.running)
+        return logs.count("is the leader") + logs.count("this beat sends") - 1  # the second is a released version's
 
     def verify(self, doubles: int, tasks: list[dict[str, Any]] | None = None) -> None:
         """Assert that no tick is missing and that at most `doubles` were duplicated."""
