@@ -156,8 +156,12 @@ def everybody_cut_from_store(cluster: Cluster) -> Iterator[None]:
 
 @fault(fails_over=False, when=has_server)
 def packets_delayed(cluster: Cluster) -> Iterator[None]:
-    """Delay packets by 50 to 150 ms each way."""
-    with cluster.degrade_links(cluster.stores, cluster.workers, delay=0.1):
+    """Delay packets by 30 to 90 ms each way.
+
+    A lease must cover two writes, and each may wait for one announcement request on the shared connection. Those four
+    round trips take at most 0.72 s of the 1 s lease.
+    """
+    with cluster.degrade_links(cluster.stores, cluster.workers, delay=0.06):
         yield
 
 
