@@ -267,6 +267,7 @@ def test_lock_command_and_once_per_work_across_versions(old_store: str, versions
         with started(prefix, version, *given, "--", "sh", "-c", "echo held; exec sleep 600") as holder:
             holder.line("held")
             assert politics("lock", version, *given, "--", "true").status == 75
+            holder.stop()  # SIGKILL could arrive before its watchdog is armed, and leave the command running
         with Lock("x", store=old_store), started(prefix, "x", *given, "--", "true") as refused:
             assert refused.result()[0] == 75
     daily = (*given, "--once-per", "1d", "--", "true")

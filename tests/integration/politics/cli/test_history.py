@@ -56,7 +56,8 @@ def test_crashed_and_stopped_runs_are_interrupted_and_forget_deletes_them(memcac
 def test_lock_records_each_command(old_store):
     name = "é" * 40  # the longest valid name
     lock = ("lock", name, "--store", old_store, "--ttl", "1")
-    with running(sys.executable, "-m", "politics", *lock, "--", "sh", "-c", "echo up; exec sleep 60") as process:
+    script = "echo up; while kill -0 $PPID; do sleep 0.1; done"  # also exits if the watchdog is not armed yet
+    with running(sys.executable, "-m", "politics", *lock, "--", "sh", "-c", script) as process:
         process.line("up")
         process.popen.send_signal(signal.SIGKILL)
     assert politics(*lock, "--", "true").status == 0
