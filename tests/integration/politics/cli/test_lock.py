@@ -64,6 +64,15 @@ def children(pid: int) -> set[int]:
     return set(filter(alive, map(int, listed)))
 
 
+def is_arming_watchdog(pid: int) -> bool:
+    """Return whether `politics lock` is still starting its command. It catches SIGTSTP only during that time."""
+    try:
+        caught = Path(f"/proc/{pid}/status").read_text().partition("SigCgt:")[2].split()[0]
+    except OSError:  # it has exited
+        return False
+    return bool(int(caught, 16) & 1 << signal.SIGTSTP - 1)
+
+
 class Locks:
     """Runs `politics lock` against an SQLite file that is old enough to need no start-up wait."""
 
@@ -92,6 +101,7 @@ class Locks:
         assert run.stdout is not None
         if ready:
             assert run.stdout.readline().strip() == "ready"
+            until(lambda: not is_arming_watchdog(run.pid), "an armed watchdog")
         return run
 
     def run(self, *command: str, options: tuple[str, ...] = ()) -> Result:
