@@ -16,7 +16,7 @@ from election import Register, StoreUnavailable, open_register
 from election.clock import SystemClock
 from election.register import Cell
 from election.stores import ADAPTERS
-from election.stores.quorum import QuorumRegister
+from election.stores.quorum import QuorumRegister, parallel
 from election.stores.quorum import register as quorum
 from election.stores.quorum.cells import Snapshot
 from election.stores.quorum.rules import is_consistent
@@ -168,6 +168,12 @@ def server_of() -> Iterator[Callable[[str], Any]]:
 def listed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give a quorum enough time to index each name on its first write, even on a loaded host."""
     monkeypatch.setattr(quorum, "REPAIR_TIMEOUT_SECONDS", SOON)
+
+
+@pytest.fixture
+def no_stragglers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make a quorum wait for every server. If one misses a write, a stale swap is unknown rather than rejected."""
+    monkeypatch.setattr(parallel, "STRAGGLER_WAIT_SECONDS", SOON)
 
 
 @pytest.fixture(params=[*kinds(lambda _: True), "sharded", "faulty"])

@@ -86,6 +86,7 @@ def test_created_cell_is_visible_to_other_clients(stores: Stores, name: str) -> 
     assert cell.data == b"first"
 
 
+@pytest.mark.usefixtures("no_stragglers")
 def test_existing_cell_cannot_be_created(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     assert one.swap(name, b"first", None) is not None
@@ -105,6 +106,7 @@ def test_swap_on_the_current_version_succeeds(stores: Stores, name: str) -> None
     assert one.read(name).data == b"third"  # type: ignore[union-attr]
 
 
+@pytest.mark.usefixtures("no_stragglers")
 def test_swap_on_a_stale_version_is_rejected(stores: Stores, name: str) -> None:
     one, two = stores.client(), stores.client()
     old = one.swap(name, b"first", None)
@@ -194,6 +196,7 @@ def test_concurrent_swaps_have_one_winner(stores: Stores, name: str) -> None:
         assert won == 1 or (won == 0 and unknown)
 
 
+@pytest.mark.usefixtures("no_stragglers")
 def test_versions_never_repeat(stores: Stores, name: str) -> None:
     """Rewriting the same bytes must not cause the ABA problem."""
     register = stores.client()
@@ -207,6 +210,7 @@ def test_versions_never_repeat(stores: Stores, name: str) -> None:
     assert all(register.swap(name, b"late", old) is None for old in seen[:-1])
 
 
+@pytest.mark.usefixtures("no_stragglers")
 def test_version_of_one_cell_is_invalid_for_another(stores: Stores, name: str) -> None:
     register = stores.client()
     one, other = register.swap(name, b"1", None), register.swap(name + " 2", b"1", None)
@@ -237,6 +241,7 @@ def test_names_lists_existing_cells(stores: Stores, name: str) -> None:
     assert name in list(two.names() or ())
 
 
+@pytest.mark.usefixtures("no_stragglers")
 def test_remove_deletes_only_unchanged_cells(stores: Stores, name: str) -> None:
     """memcached does not support removal, and relies on expiry instead."""
     one, two = stores.client(), stores.client()
@@ -257,6 +262,7 @@ def test_remove_deletes_only_unchanged_cells(stores: Stores, name: str) -> None:
     assert two.remove([(names[-1], again)]) == 1
 
 
+@pytest.mark.usefixtures("no_stragglers")
 def test_swap_does_not_recreate_a_removed_cell(stores: Stores, name: str) -> None:
     """A Kubernetes PUT would."""
     register = stores.client()
