@@ -20,6 +20,7 @@ import sys
 from election.clock import Clock
 from election.record import Record
 from election.register import Register, public_urls
+from election.runtime.loggers import warn_once
 from election.runtime.overrides import current_fake_machine
 
 if sys.platform != "win32":
@@ -135,9 +136,8 @@ def marks_for(register: Register, name: str, ttl: float, clock: Clock) -> CrashM
     return None
 
 
-@functools.cache  # log each reason once
 def _warn_of_no_effect(reason: str) -> None:
-    log.warning("fast_failover has no effect, so a crashed leader's lease has to expire: %s", reason)
+    warn_once(log, "fast_failover has no effect, so a crashed leader's lease has to expire: %s", reason)
 
 
 def _open_untrusted(path: str, flags: int) -> int:

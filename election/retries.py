@@ -7,9 +7,11 @@ Lease renewals and routine polls are part of the election protocol, and do not u
 """
 
 import logging
+import math
 import random
 import threading
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 
 from tenacity import (
     RetryCallState,
@@ -25,40 +27,69 @@ from election.durations import backoff as backoff
 from election.errors import StoreUnavailable, StoreUnusable
 from election.events import Event, EventKind, OnEvent, emit_event
 
+MAX_THROTTLED_PROBLEMS = 100
+
+
+@dataclass
+class _Problem:
+    since: float
+    logged_at: float = -math.inf
+    suppressed: int = 0
+
 
 class LogThrottle:
-    """Limits the logging of a persistent problem to its first occurrence, then once a minute.
+    """Limits the logging of each problem to its first occurrence, then once in `every` seconds.
+
+    Threads can share a throttle. It takes no lock, so a race may let one extra line through.
 
     Args:
         log: the logger. If it has warnings disabled, the clock is never read.
-        clock: the time source.
+        clock: the time source. Defaults to the system's.
+        every: seconds between log lines about the same problem.
     """
 
-    every = 60.0
-    """Seconds between log lines about the same problem."""
-
-    def __init__(self, log: logging.Logger, clock: Clock) -> None:
-        self._log, self._clock = log, clock
+    def __init__(self, log: logging.Logger, clock: Clock | None = None, *, every: float = 60.0) -> None:
+        self._log = log
+        self._clock = clock or SystemClock()
+        self._every = every
+        self._problems: dict[str, _Problem] = {}
         self.problem: str | None = None
-        """The current problem, or None."""
+        """The latest problem, or None."""
         self.lasted = 0.0
         """How many seconds the problem had lasted when it was last logged."""
-        self._since = self._logged_at = 0.0
 
     def due(self, problem: str) -> bool:
-        """Return whether to log `problem` now. A new problem is always due."""
-        now = self._clock.now() if self._log.isEnabledFor(logging.WARNING) else 0.0
-        if problem != self.problem:
-            self.problem, self._since = problem, now
-        elif now - self._logged_at < self.every:
-            return False
-        self._logged_at, self.lasted = now, now - self._since
-        return True
+        """Return whether to log `problem` now."""
+        return self._admit(problem) is not None
+
+    def warn(self, problem: str, text: str, *args: object) -> None:
+        """Log a warning if `problem` is due, with the number of lines that were suppressed since the last one."""
+        suppressed = self._admit(problem)
+        if suppressed:
+            self._log.warning(f"{text} (%d similar messages suppressed)", *args, suppressed)
+        elif suppressed is not None:
+            self._log.warning(text, *args)
 
     def clear(self) -> bool:
-        """Mark the problem as resolved, and return whether there was one."""
-        problem, self.problem = self.problem, None
-        return problem is not None
+        """Mark every problem as resolved, and return whether there was one."""
+        had_problem = self.problem is not None
+        self.problem = None
+        self._problems.clear()
+        return had_problem
+
+    def _admit(self, problem: str) -> int | None:
+        """Count an occurrence. If it is due, return how many were suppressed before it; otherwise None."""
+        now = self._clock.now() if self._log.isEnabledFor(logging.WARNING) else 0.0
+        if len(self._problems) > MAX_THROTTLED_PROBLEMS:  # a problem's text may differ each time
+            self._problems.clear()
+        self.problem = problem
+        known = self._problems.setdefault(problem, _Problem(since=now))
+        if now - known.logged_at < self._every:
+            known.suppressed += 1
+            return None
+        self._problems[problem] = _Problem(known.since, logged_at=now)
+        self.lasted = now - known.since
+        return known.suppressed
 
 
 class OutageTracker:

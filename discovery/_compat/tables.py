@@ -36,6 +36,7 @@ MOVED_MODULES = {
 """Old module path -> current path."""
 
 RENAMED = {
+    "discovery.remote.listener": {"RareWarnings": "discovery._compat.rare_warnings.RareWarnings"},
     "discovery": {
         "Event": "discovery.tuples.TupleEvent",
         "Announcement": "discovery.beacon.Announcement",

@@ -6,7 +6,6 @@ are deleted. If it is killed at any point, other processes can still find and de
 
 from __future__ import annotations
 
-import functools
 import logging
 import operator
 import secrets
@@ -23,6 +22,7 @@ from election.clock import SystemClock
 from election.errors import StoreUnavailable
 from election.register import FullRegister
 from election.retries import retrying
+from election.runtime.loggers import warn_once
 
 log = logging.getLogger("discovery")
 
@@ -97,13 +97,9 @@ def remove(store: FullRegister, ids: AbstractSet[str]) -> None:
     except StoreUnavailable as error:
         if not error.permanent:
             raise
-        _warn_once(str(error))  # unlist them anyway, or the roster would fill up
-    enroll(store, {}, ids)
-
-
-@functools.cache
-def _warn_once(error: str) -> None:
-    log.warning("cannot delete announcements, so every stopped process leaves two keys in the store: %s", error)
+        text = "cannot delete announcements, so every stopped process leaves two keys in the store: %s"
+        warn_once(log, text, str(error))
+    enroll(store, {}, ids)  # even if they were not deleted, or the roster would fill up
 
 
 def _put(store: FullRegister, name: str, data: bytes, version: Any) -> Any:

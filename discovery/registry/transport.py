@@ -13,7 +13,7 @@ from discovery.addresses import is_loopback
 from discovery.beacon import Announcement, Beacon, Change, Sighting
 from discovery.errors import MulticastUnavailable
 from discovery.registry.offer import ANNOUNCEMENT_KIND, remote_address
-from discovery.remote.listener import RareWarnings
+from election.retries import LogThrottle
 
 Properties = Mapping[str, str]
 AnnouncementHandler = Callable[..., object]
@@ -21,7 +21,7 @@ AnnouncementHandler = Callable[..., object]
 must not block."""
 
 
-_warn = RareWarnings(logging.getLogger("discovery"))
+_warn = LogThrottle(logging.getLogger("discovery")).warn
 
 
 def is_reachable_by_peers(properties: Properties, hosts: Sequence[str]) -> bool:

@@ -7,13 +7,18 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
-from math import inf
 
-from election.clock import uptime
+from discovery._compat import RENAMED
+from election.retries import LogThrottle
+from election.runtime.lazy_imports import lazy_getattr
 
-__all__ = ["Listener", "RareWarnings", "own_side"]
+__all__ = ["Listener", "own_side"]
 
 log = logging.getLogger(__name__)
+__getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])
+
+WARNING_INTERVAL_SECONDS = 10.0
+"""Time between warnings of the same kind, so that untrusted clients cannot flood the log."""
 
 
 def own_side(sock: socket.socket) -> str:
@@ -25,28 +30,6 @@ def own_side(sock: socket.socket) -> str:
 
 def _unmap_ipv4(address: str) -> str:
     return address.removeprefix("::ffff:")
-
-
-class RareWarnings:
-    """Thread-safe, rate-limited warnings, so that untrusted clients cannot flood the log."""
-
-    def __init__(self, log: logging.Logger, *, every: float = 10.0) -> None:
-        self._log, self._interval = log, every
-        self._lock = threading.Lock()
-        self._muted: dict[str, tuple[float, int]] = {}  # key -> (muted until, suppressed count)
-
-    def __call__(self, key: str, text: str, *args: object) -> None:
-        """Log a warning, unless one with the same key was logged in the last `every` seconds."""
-        now = uptime()
-        with self._lock:
-            muted_until, suppressed = self._muted.get(key, (-inf, 0))
-            if now < muted_until:
-                self._muted[key] = muted_until, suppressed + 1
-                return
-            self._muted[key] = now + self._interval, 0
-        if suppressed:
-            text, args = f"{text} (%d similar messages suppressed)", (*args, suppressed)
-        self._log.warning(text, *args)
 
 
 class Listener:
@@ -79,7 +62,7 @@ class Listener:
         self.host: str = own_side(self._listener)
         self.port: int = self._listener.getsockname()[1]
         self._accepted, self._tick, self._interval = accepted, tick, every
-        self._warn = RareWarnings(log)
+        self._warn = LogThrottle(log, every=WARNING_INTERVAL_SECONDS).warn
         self._closed = False
         self._lock = threading.Lock()  # guards the selector's registrations
         self._wake_writer, self._wake_reader = socket.socketpair()

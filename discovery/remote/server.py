@@ -28,11 +28,12 @@ from discovery.remote.client import Client
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
 from discovery.remote.handler import ConnectionHandler
-from discovery.remote.listener import Listener, RareWarnings, own_side
+from discovery.remote.listener import WARNING_INTERVAL_SECONDS, Listener, own_side
 from discovery.remote.protocol import MAX_MESSAGE, ConversationState, Role
 from discovery.remote.security import TLS, Access, client_tls
 from election.clock import uptime
 from election.durations import Duration, total_seconds
+from election.retries import LogThrottle
 from election.runtime.forks import call_after_fork
 
 __all__ = ["Server"]
@@ -112,7 +113,7 @@ class Server:
         self._async_runner = AsyncRunner()
         self._local = threading.local()  # this thread's `.connection`, and `.near`, its local address
         self._max_connections, self._max_message, self._idle_timeout = max_connections, max_message, silence
-        self._warn = RareWarnings(log)
+        self._warn = LogThrottle(log, every=WARNING_INTERVAL_SECONDS).warn
         self._interval, self._next_tick = min(max(keep, 1.0), 10.0, silence / 4), 0.0
         self._lock = threading.RLock()
         self._connections: set[MessageSocket] = set()

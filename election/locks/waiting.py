@@ -1,6 +1,5 @@
 """The wait loop of a lock: polls its leases until one of them can be taken."""
 
-import functools
 import logging
 import math
 import random
@@ -20,6 +19,7 @@ from election.renewer import renew_in_background
 from election.retries import LogThrottle, backoff
 from election.rules import View, after_hint, next_poll_delay
 from election.runtime.greenlets import in_event_loop
+from election.runtime.loggers import warn_once
 from election.term import LeaseTerm, Note
 
 log = logging.getLogger("election")
@@ -52,16 +52,11 @@ class WaitStrategy:
     def report(self, name: str, error: StoreUnavailable | None) -> None:
         """Log why `name` is waiting: a store error, or None if the lock is held. Called before each pause."""
         if in_event_loop():
-            _warn_blocked_event_loop(name)
+            warn_once(log, "%s: waiting for the lock blocks all tasks of this event loop; %s", name, COROUTINE_ADVICE)
         if error is None:
             self._throttle.clear()
         elif self._throttle.due("outage"):
             log.warning("%s: waiting for the store: %s", name, error)
-
-
-@functools.lru_cache(100)  # log once per lock
-def _warn_blocked_event_loop(name: str) -> None:
-    log.warning("%s: waiting for the lock blocks all tasks of this event loop; %s", name, COROUTINE_ADVICE)
 
 
 class Acquisition:

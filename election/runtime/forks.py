@@ -11,6 +11,8 @@ from os import getpid
 from types import MethodType
 from typing import Any, Generic, TypeVar
 
+from election.runtime.loggers import warn_once
+
 T = TypeVar("T")
 
 log = logging.getLogger("election")
@@ -100,7 +102,6 @@ def _current_generation() -> int:
     return _generation
 
 
-@functools.cache  # log once
 def warn_if_uwsgi_will_fork() -> None:
     """Log an error if uWSGI will fork this process. Call this when starting a thread.
 
@@ -112,7 +113,8 @@ def warn_if_uwsgi_will_fork() -> None:
     if uwsgi.worker_id() or uwsgi.mule_id() or not (uwsgi.masterpid() or uwsgi.numproc > 1):
         return
     if not uwsgi.opt.keys() & {"py-call-osafterfork", "py-call-uwsgi-fork-hooks"}:
-        log.error("uWSGI will fork this process while threads are running, so workers may hang; set `lazy-apps = true`")
+        text = "uWSGI will fork this process while threads are running, so workers may hang; set `lazy-apps = true`"
+        warn_once(log, text, level=logging.ERROR)
 
 
 def call_after_fork(function: Callable[[], object]) -> None:

@@ -15,6 +15,7 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from election.runtime.forks import fork_detector
+from election.runtime.loggers import warn_once
 
 log = logging.getLogger("election")
 
@@ -47,11 +48,12 @@ def real_threads() -> RealThreads | None:
     return None
 
 
-@functools.cache  # log once
 def _warn_partial_patch() -> None:
-    log.error(
+    warn_once(
+        log,
         "gevent has patched sockets but not threads, which breaks most stores because they share connections "
-        "between threads; call monkey.patch_all() without thread=False"
+        "between threads; call monkey.patch_all() without thread=False",
+        level=logging.ERROR,
     )
 
 

@@ -1,10 +1,8 @@
-"""Re-enables this library's loggers after the application has configured logging.
+"""Makes sure that this library's warnings reach the application's log, and do not flood it."""
 
-By default, `logging.config.dictConfig` and `fileConfig` disable every existing logger. Ours already exist by then, so
-the application would miss leader changes and errors in its own jobs.
-"""
-
+import functools
 import logging
+from collections.abc import Hashable
 
 LOGGER_PREFIXES = {"politics", "election", "discovery"}
 """The top-level names of this library's loggers."""
@@ -14,10 +12,23 @@ _canary = logging.getLogger("a logger that no program names")
 
 
 def enable_loggers() -> None:
-    """Re-enable this library's loggers if they were disabled wholesale."""
+    """Re-enable this library's loggers if they were disabled wholesale.
+
+    By default, `logging.config.dictConfig` and `fileConfig` disable every existing logger. Ours already exist by then,
+    so the application would miss leader changes and errors in its own jobs.
+    """
     if not _canary.disabled:
         return
     for name, logger in [*logging.root.manager.loggerDict.items()]:
         if isinstance(logger, logging.Logger) and name.partition(".")[0] in LOGGER_PREFIXES:
             logger.disabled = False
     _canary.disabled = False
+
+
+@functools.lru_cache(maxsize=1000)  # bounded, because the arguments may be lock names without number
+def warn_once(log: logging.Logger, text: str, *args: Hashable, level: int = logging.WARNING) -> None:
+    """Log a message unless this process has already logged it with the same arguments.
+
+    This is for a mistake in the configuration. For a problem that comes and goes, use `election.retries.LogThrottle`.
+    """
+    log.log(level, text, *args, stacklevel=2)

@@ -8,6 +8,7 @@ Start with `memory.py`, the smallest adapter, then `memcached/register.py`.
 
 import copyreg
 import importlib
+import logging
 import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -17,12 +18,15 @@ from weakref import finalize
 from election.errors import BadStoreURL
 from election.register import Register, public_urls
 from election.runtime.forks import no_fork
+from election.runtime.loggers import warn_once
 from election.stores.install_hints import check_versions, install_command
 from election.stores.passwords import describe_url_error as describe_url_error
 from election.stores.passwords import redacted as redacted
-from election.stores.placeholders import warn_about_placeholders, warn_once
+from election.stores.placeholders import warn_about_placeholders
 from election.stores.prefix import PrefixedRegister, adapter_of, prefix_of
 from election.stores.urls import ignored_path, split_url, strip_quotes
+
+log = logging.getLogger("election")
 
 if TYPE_CHECKING:  # PyInstaller and similar tools only bundle modules named in an `import` statement
     from election.stores import (  # noqa: F401
@@ -148,8 +152,9 @@ def open_register(url: str) -> Register:
         raise BadStoreURL(f"Store {redacted(url)!r} needs a library ({exc}). Run: {install_command(module)}") from exc
     if path := ignored_path(parts):
         warn_once(
+            log,
             f"ignoring the path {path} in {redacted(url)!r}: all clients of a memcached share the same groups. "
-            "To separate environments, use ?prefix=NAME"
+            "To separate environments, use ?prefix=NAME",
         )
     _remember_url(register, url)
     return register

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from election.errors import BadStoreURL
 from election.register import Register
+from election.runtime.loggers import warn_once
 from election.runtime.overrides import current_fake_machine
 from election.stores import open_register, redacted
 
@@ -73,10 +74,9 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
     return store
 
 
-@functools.cache
 def _warn_about_default(store: str) -> None:
-    """Warn once per process, however many workers it has."""
-    log.warning(
+    warn_once(
+        log,
         "%s: using %s, which elects a leader for this user on this host only. To coordinate with others, set servers=, "
         "store= or $POLITICS_STORE",
         explain_default_store(),

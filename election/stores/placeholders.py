@@ -1,10 +1,10 @@
 """Reports store URLs in which a deployment left a variable unexpanded or empty, such as `$HOME` in a crontab."""
 
-import functools
 import logging
 import os
 import re
 
+from election.runtime.loggers import warn_once
 from election.stores.passwords import redacted
 from election.variables import POSSIBLE_VARIABLE
 
@@ -19,12 +19,6 @@ _EMPTY_PARTS = {
 _EMPTY_OPTION = re.compile(r"[?&]([\w-]+)=(?=&|$)")
 
 
-@functools.cache
-def warn_once(message: str) -> None:
-    """Log a warning once per process, however often the same URL is opened."""
-    log.warning("%s", message)
-
-
 def warn_about_placeholders(url: str) -> None:
     """Warn if a part of a server's URL, other than the password, is empty or looks like a variable.
 
@@ -32,10 +26,10 @@ def warn_about_placeholders(url: str) -> None:
     """
     shown = str(redacted(url))
     if found := POSSIBLE_VARIABLE.search(shown):
-        warn_once(f"store URL {shown!r} contains the unexpanded variable {found[0]}, which is used literally")
+        warn_once(log, "store URL %r contains the unexpanded variable %s, which is used literally", shown, found[0])
     empty = [part for part, pattern in _EMPTY_PARTS.items() if pattern.search(shown)]
     for part in empty + [f"option {name}" for name in _EMPTY_OPTION.findall(shown)]:
-        warn_once(f"store URL {shown!r} has an empty {part}. Check for an unset variable, or remove the empty part")
+        warn_once(log, "store URL %r has an empty %s. Check for an unset variable, or remove it", shown, part)
 
 
 def check_path(path: str) -> None:
@@ -47,4 +41,4 @@ def check_path(path: str) -> None:
                 f"the variable {found[0]} was not expanded. Use the full path, or ~ for the home "
                 f"directory. If the name is intended, create {literal!r} first"
             )
-        warn_once(f"store path {path!r} contains the unexpanded variable {found[0]}; using it because it exists")
+        warn_once(log, "store path %r contains the unexpanded variable %s; using it because it exists", path, found[0])

@@ -11,7 +11,6 @@ import pytest
 from discovery.errors import ConnectionLost
 from discovery.remote import Access, Address, Client, Server
 from discovery.remote.address import MAX_ADDRESS, SCHEME
-from discovery.remote.listener import RareWarnings
 from discovery.remote.pool import ConnectionPool
 from discovery.remote.protocol import HEADER, MAGIC, MAX_MESSAGE, VERSION, ConversationState, Kind
 from discovery.rings import RemoteSpace, RingServer
@@ -215,9 +214,15 @@ def is_closed(sock: socket.socket) -> bool:
         return True
 
 
+@pytest.fixture
+def long_warning_interval(monkeypatch):
+    """Under load, a test can outlast the default interval."""
+    monkeypatch.setattr("discovery.remote.server.WARNING_INTERVAL_SECONDS", DEADLINE)
+
+
+@pytest.mark.usefixtures("long_warning_interval")
 def test_rejection_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     with Server("127.0.0.1", access=Access("deny all")) as closed, Server("127.0.0.1") as opened:
-        closed._warn._interval = opened._warn._interval = DEADLINE  # under load this test outlasts the default of 10 s
         for _ in range(200):
             with socket.create_connection(("127.0.0.1", closed.port)) as sock:
                 assert is_closed(sock) or sock.setblocking(True) or sock.recv(1) == b""
@@ -229,18 +234,6 @@ def test_rejection_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -
     assert len(warnings) == 2
     assert "access list" in warnings[0]
     assert "protocol" in warnings[1]
-
-
-def test_suppressed_warnings_are_counted(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    warn = RareWarnings(logging.getLogger("test"))
-    warn("other", "other")
-    for _ in range(3):
-        warn("kind", "a %s", "line")
-    now = uptime()
-    monkeypatch.setattr("discovery.remote.listener.uptime", lambda: now + 10.0)
-    warn("kind", "a %s", "line")
-    messages = [record.getMessage() for record in caplog.records if record.name == "test"]
-    assert messages == ["other", "a line", "a line (2 similar messages suppressed)"]
 
 
 HOSTS = ["a..b", "x" * 64, ".a", "a" * 64 + ".example", "é" * 100, "1.2.3.4.5", "%", "::", "fe80::1%none", "-"]

@@ -13,11 +13,11 @@ import os
 from pathlib import Path
 
 from discovery.registry.lending.rules import DEFAULT_TTL_SECONDS, MAX_TTL_SECONDS, LoanRecord, held_until
-from discovery.remote.listener import RareWarnings
 from election.clock import uptime
+from election.retries import LogThrottle
 
 FORMAT_VERSION = 1
-_warn = RareWarnings(logging.getLogger("discovery"))
+_warn = LogThrottle(logging.getLogger("discovery")).warn
 
 
 class Journal:

@@ -12,6 +12,7 @@ from http import HTTPStatus
 from election.errors import StoreUnavailable
 from election.register import Cell, FullRegister, Hints, is_lease_key, lease_names, store_identity
 from election.runtime.forks import ProcessLocal
+from election.runtime.loggers import warn_once
 from election.stores.kubernetes.connection import ClusterSettings, KubernetesConnection
 from election.stores.kubernetes.leases import (
     KIND_LABEL,
@@ -27,7 +28,6 @@ from election.stores.kubernetes.leases import (
 from election.stores.kubernetes.login import Login
 from election.stores.kubernetes.session import VERBS, KubernetesSession, RequestRefused, parse_body, permission_advice
 from election.stores.notifications import HintListener, HintStream
-from election.stores.placeholders import warn_once
 
 log = logging.getLogger("election")
 
@@ -87,8 +87,9 @@ class KubernetesRegister(FullRegister):
         """Poll the cells, and warn if there are too many for an API server."""
         if sum(map(is_lease_key, names)) > MAX_LEASES:
             warn_once(
+                log,
                 f"polling more than {MAX_LEASES} Kubernetes Leases, which can overload the API server. "
-                "Use fewer shards or jobs, or another store"
+                "Use fewer shards or jobs, or another store",
             )
         return [cell.version if cell else None for cell in self.read_many(names)]
 

@@ -7,6 +7,7 @@ redis-py also sends `CLIENT SETINFO`, and ignores the error if the ACL forbids i
 
 import functools
 import hashlib
+import logging
 import math
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -21,9 +22,9 @@ from election.errors import StoreUnavailable
 from election.record import MAX_CELL_BYTES
 from election.register import BatchRegister, Cell, Hints, Swap, lease_names, store_identity
 from election.runtime.forks import ProcessLocal
+from election.runtime.loggers import warn_once
 from election.stores.connection_holder import ConnectionHolder
 from election.stores.notifications import HintListener, HintStream
-from election.stores.placeholders import warn_once
 from election.stores.redis.connection import ERRORS, format_address, new_connection, translate_error, unavailable
 from election.stores.redis.sentinel import Sentinels
 from election.stores.redis.server_state import (
@@ -37,6 +38,8 @@ from election.stores.redis.server_state import (
 )
 from election.stores.redis.settings import pop_replicas, pop_sentinels, pop_settings
 from election.stores.urls import pop_timeout
+
+log = logging.getLogger("election")
 
 PREFIX = b"politics:"
 """Prefix of every key and channel. The bare prefix is the key that holds the store's identity."""
@@ -265,8 +268,9 @@ class RedisRegister(BatchRegister):
             if server.connected_replicas and not self.replicas and not self._warned:
                 self._warned = True
                 warn_once(
+                    log,
                     f"Redis at {self.address} has replicas, so an automatic failover could elect two leaders. "
-                    f"Add ?replicas={server.connected_replicas} (the number deployed) to every worker's store URL"
+                    f"Add ?replicas={server.connected_replicas} (the number deployed) to every worker's store URL",
                 )
 
     def connected_replicas(self) -> int:

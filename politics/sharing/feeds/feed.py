@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import encodings.idna  # noqa: F401 - see `Feed`
-import functools
 import logging
 import random
 import shlex
@@ -23,6 +22,7 @@ from election.lease import reject_fast_failover
 from election.record import State
 from election.rules import View
 from election.runtime.forks import fork_detector
+from election.runtime.loggers import warn_once
 from election.stores import address_of
 from election.term import Note
 from election.validation import check_number
@@ -202,9 +202,8 @@ class _FeedMetadata:
         return self.state().encode(self._address())
 
 
-@functools.cache
 def _warn_results_discarded(name: str) -> None:
-    log.warning("%s: discarding results; pass `reduce` to feed() to receive them", name)
+    warn_once(log, "%s: discarding results; pass `reduce` to feed() to receive them", name)
 
 
 def feed(

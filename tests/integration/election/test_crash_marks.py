@@ -15,6 +15,7 @@ import pytest
 from election import BadPolicy, Candidate, LeasePolicy, Lock, Semaphore, crash_marks, open_register
 from election.record import Record, State
 from election.rules import View
+from election.runtime.loggers import warn_once
 from tests.support.processes import suspend
 
 FAST = LeasePolicy(ttl=600, fast_failover=True)
@@ -33,7 +34,7 @@ sys.stdin.read()
 def marks(tmp_path, monkeypatch):
     (folder := tmp_path / "marks").mkdir()
     monkeypatch.setenv("RUNTIME_DIRECTORY", str(folder))
-    crash_marks._warn_of_no_effect.cache_clear()
+    warn_once.cache_clear()
     return folder
 
 

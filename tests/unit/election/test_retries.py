@@ -173,6 +173,18 @@ def test_throttle_logs_new_problems_and_then_once_a_minute() -> None:
     assert due("full", 182)
 
 
+def test_alternating_problems_are_throttled_separately_and_counted(caplog):
+    clock = FakeClock()
+    throttle = LogThrottle(logging.getLogger("throttled"), clock, every=10)
+    for _ in range(3):
+        throttle.warn("refused", "refused %s", "web1")
+        throttle.warn("garbled", "garbled")
+    clock.advance(10)
+    throttle.warn("refused", "refused %s", "web2")
+    messages = [record.getMessage() for record in caplog.records if record.name == "throttled"]
+    assert messages == ["refused web1", "garbled", "refused web2 (2 similar messages suppressed)"]
+
+
 def test_outage_tracker_logs_and_emits_events_per_lease(caplog: pytest.LogCaptureFixture) -> None:
     clock, events, problem = FakeClock(), list[Event](), StoreUnavailable("it is cut")
     outage = OutageTracker(

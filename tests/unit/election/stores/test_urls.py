@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from election.errors import BadStoreURL
+from election.runtime.loggers import warn_once
 from election.stores import ADAPTERS, open_register
 from election.stores.default_store import find_store
 from election.stores.passwords import redacted
-from election.stores.placeholders import warn_once
 from politics.jobs import Queue
 from politics.ops.doctor.checks import check_store
 from tests.support.stores import KINDS
