@@ -1,0 +1,4 @@
+"""The one model of a job's health: what a lease record says (`status`), and whether that is a problem (`verdict`).
+
+`politics status`, its `--check`, the dashboard, `Group.status` and the workers' metrics only render these two.
+"""

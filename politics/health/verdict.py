@@ -1,0 +1,248 @@
+"""The only place that decides whether a job is healthy. Pure."""
+
+import enum
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from election.durations import format_duration
+from politics.health.status import Kind, LeaseState, LeaseStatus
+from politics.worker.cron import state as ticks
+from politics.worker.yielding import FAILURES_BEFORE_YIELDING, MAX_RETRY_PAUSE_SECONDS
+
+HANDOVER_SECONDS = 3.0
+"""A graceful handover takes less than this."""
+FIRST_ELECTION_SECONDS = 15.0
+"""Time allowed for the first election in a new or restarted store, besides the lease that the workers wait out."""
+LATE_AFTER_SECONDS = 60.0
+"""Grace period before a run counts as late, to allow for clock skew."""
+HUNG_AFTER_SECONDS = 3600.0
+"""A run that is overdue for this long is considered hung."""
+UNUSED_AFTER_SECONDS = 24 * 3600.0
+"""A job that nobody asks about is considered unused after this long without a leader or a process."""
+
+
+class Level(enum.IntEnum):
+    """How bad a problem is. The values are the exit codes of `politics status --check`."""
+
+    OK = 0
+    WARNING = 1
+    CRITICAL = 2
+
+
+class Reason(enum.StrEnum):
+    """What is wrong, most severe first. These are JSON values and metric labels."""
+
+    STORE = "store"
+    SPLIT = "split"
+    STUCK = "stuck"
+    STOPPED = "stopped"
+    LEADERLESS = "leaderless"
+    UNREADABLE = "unreadable"
+    SHARDS = "shards"
+    LATE = "late"
+    HANGING = "hanging"
+    FAILING = "failing"
+    ELSEWHERE = "elsewhere"
+    NEWBORN = "newborn"
+    FAILED = "failed"
+    OVERDUE = "overdue"
+    DROPPED = "dropped"
+    CANCELED = "canceled"
+    PAUSED = "paused"
+
+    @property
+    def level(self) -> Level:
+        """A problem is critical if the job is not working or may be running twice, and otherwise a warning."""
+        warnings = (Reason.FAILED, Reason.OVERDUE, Reason.DROPPED, Reason.CANCELED, Reason.PAUSED)
+        return Level.WARNING if self in warnings else Level.CRITICAL
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """One thing that is wrong with a job.
+
+    Attributes:
+        reason: what is wrong, for programs.
+        text: the same in a sentence, for people.
+        since: the Unix time when it began, if the record shows that.
+    """
+
+    reason: Reason
+    text: str
+    since: float | None = None
+
+    @property
+    def level(self) -> Level:
+        """`Level.WARNING` or `Level.CRITICAL`."""
+        return self.reason.level
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """What an observer knows about a lease besides its record.
+
+    Attributes:
+        has_process: whether a process that could run the job is alive; None if that is unknown.
+        required: whether the job is known to be wanted, for example because an operator has named it.
+        store_error: why the store is unreachable. The record is then out of date.
+        record_error: why the record is unreadable.
+        stuck: whether the observer's own process is blocked by a job that it has abandoned.
+        split: whether the job's processes use different stores.
+        elsewhere: whether they all use another store than the observer.
+    """
+
+    has_process: bool | None = None
+    required: bool = False
+    store_error: str = ""
+    record_error: str = ""
+    stuck: bool = False
+    split: bool = False
+    elsewhere: bool = False
+
+
+def verdict(status: LeaseStatus, now: float, context: Context) -> tuple[Problem, ...]:
+    """Return the problems of a lease at the Unix time `now`, most severe first. A healthy lease has none."""
+    problems = [*_process_problems(context), *_record_problems(status, now, context)]
+    return tuple(sorted(problems, key=lambda problem: [*Reason].index(problem.reason)))
+
+
+def worst_level(problems: Iterable[Problem]) -> Level:
+    """Return the level of the worst problem, or `Level.OK` if there is none."""
+    return max((problem.level for problem in problems), default=Level.OK)
+
+
+def is_unused(status: LeaseStatus, now: float, context: Context) -> bool:
+    """Return whether a job was removed or abandoned. It then has no problems, whatever its last run left behind."""
+    if context.has_process or status.leader:
+        return False
+    if status.retired and not context.required:
+        return True
+    return not context.required and now - _needs_leader_since(status) >= UNUSED_AFTER_SECONDS
+
+
+def _process_problems(context: Context) -> Iterator[Problem]:
+    if context.split:
+        yield Problem(Reason.SPLIT, "Its members use different stores, so there may be several leaders (split brain).")
+    if context.stuck:
+        yield Problem(Reason.STUCK, "This process is blocked by a job that it has abandoned. Restart it.")
+
+
+def _record_problems(status: LeaseStatus, now: float, context: Context) -> Iterator[Problem]:
+    if context.store_error:
+        yield Problem(Reason.STORE, f"The store is unreachable: {context.store_error}")
+    elif context.record_error:
+        yield Problem(Reason.UNREADABLE, context.record_error)
+    elif context.elsewhere and not status.leader:
+        yield Problem(Reason.ELSEWHERE, "Its members use a different store.")
+    elif not is_unused(status, now, context):
+        found = (_leadership(status, now, context), _last_run(status), _timeliness(status, now), _pause(status))
+        yield from filter(None, found)
+
+
+def _waits_for_tick(status: LeaseStatus) -> bool:
+    """Return whether the lease is free by design: a `Scheduler` holds none between a job's ticks."""
+    return status.kind is Kind.SCHEDULE and status.state is LeaseState.OPEN and not status.unfinished
+
+
+def _needs_leader_since(status: LeaseStatus) -> float:
+    if _waits_for_tick(status) and status.due:
+        return max(status.written, status.due)
+    return status.written
+
+
+def _leadership(status: LeaseStatus, now: float, context: Context) -> Problem | None:
+    """Return the problem with a lease that needs a leader and has none."""
+    if status.leader:
+        return None
+    if status.state in (LeaseState.MISSING, LeaseState.VACANT, LeaseState.RESTORED):
+        return _without_record(status, now, context)
+    is_wanted = context.required or context.has_process or status.has_runs
+    if status.state is LeaseState.OPEN:
+        return _after_release(status, now, context) if is_wanted else None
+    if not is_wanted and status.kind is Kind.LOCK:
+        return None
+    during = " during a run" if status.unfinished else ""
+    return Problem(Reason.LEADERLESS, f"No leader: {status.holder} stopped responding{during}.", status.written)
+
+
+def _without_record(status: LeaseStatus, now: float, context: Context) -> Problem | None:
+    """Return the problem with a lease that no leader has written in this store."""
+    if status.state is LeaseState.MISSING and not context.has_process:
+        text = "Not found in the store, and no members discovered. Check the group name and the store."
+        return Problem(Reason.NEWBORN, text)
+    if not (context.required or context.has_process or status.has_runs):
+        return None
+    cause = "was restored from a backup" if status.state is LeaseState.RESTORED else "is new or was restarted"
+    if now - status.written >= status.ttl + FIRST_ELECTION_SECONDS:
+        text = f"No leader: the store {cause}, and no worker has been elected since."
+        return Problem(Reason.LEADERLESS, text, status.written)
+    wait = f" Workers first wait for one lease ({format_duration(status.ttl)})." if status.ttl else ""
+    return Problem(Reason.NEWBORN, f"No leader yet: the store {cause}.{wait}")
+
+
+def _after_release(status: LeaseStatus, now: float, context: Context) -> Problem | None:
+    """Return the problem with a lease that its last leader has released."""
+    if context.has_process is False:
+        return Problem(Reason.STOPPED, "No leader: all its processes have stopped.")
+    since = _needs_leader_since(status)
+    if _waits_for_tick(status) and status.paused:
+        return None
+    if _waits_for_tick(status) and context.has_process:  # it is busy with other jobs, or backs off after a failure
+        return _late(status, since) if now - since >= LATE_AFTER_SECONDS else None
+    may_back_off = status.failures.count and (context.has_process or status.kind is not Kind.INTERVAL)
+    allowed = HANDOVER_SECONDS + (MAX_RETRY_PAUSE_SECONDS if may_back_off else 0.0)
+    if now - since < allowed:
+        return None
+    return Problem(Reason.LEADERLESS, "No leader: the last leader has handed over.", since)
+
+
+def _last_run(status: LeaseStatus) -> Problem | None:
+    """Return the problem with the job's latest runs. A backfill says nothing about the schedule."""
+    count = status.failures.count
+    why = f": {status.failures.error}" if status.failures.error else "."
+    run = "scheduled run" if status.backfill else "run"
+    if count >= FAILURES_BEFORE_YIELDING:
+        return Problem(Reason.FAILING, f"The job has failed {count} times in a row{why}")
+    if status.latest == ticks.RUNNING:
+        return _restarts(status)
+    if count or status.latest == ticks.FAILED:
+        return Problem(Reason.FAILED, f"The last {run} failed{why}")
+    if status.latest == ticks.INTERRUPTED and status.canceled and not status.backfill:
+        return Problem(Reason.CANCELED, "The last run was canceled by an operator.")
+    if status.latest == ticks.INTERRUPTED:
+        return Problem(Reason.FAILED, f"The last {run} was interrupted.")
+    if status.dropped:
+        return Problem(Reason.DROPPED, "The last tick was skipped, because the store had lost its record.")
+    return None
+
+
+def _restarts(status: LeaseStatus) -> Problem | None:
+    """Return the problem with a run that keeps starting over. A single crash is an ordinary failover."""
+    if status.attempts.crashes > 1:
+        return Problem(Reason.FAILED, f"This run has crashed its process {status.attempts.crashes} times.")
+    return None
+
+
+def _timeliness(status: LeaseStatus, now: float) -> Problem | None:
+    """Return the problem with a leader that has not started the run that is due."""
+    if not status.leader or status.due is None or now - status.due < LATE_AFTER_SECONDS:
+        return None
+    if status.unfinished:
+        reason = Reason.HANGING if now - status.due >= HUNG_AFTER_SECONDS else Reason.OVERDUE
+        text = f"The job is still running although the next {_unit(status)} is due. It may be hung."
+        return Problem(reason, text, status.due)
+    return None if status.paused else _late(status, status.due)
+
+
+def _late(status: LeaseStatus, since: float) -> Problem:
+    return Problem(Reason.LATE, f"The next {_unit(status)} is due, but the job has not started.", since)
+
+
+def _pause(status: LeaseStatus) -> Problem | None:
+    if not status.paused:
+        return None
+    return Problem(Reason.PAUSED, "Paused: scheduled runs are skipped.", status.paused_since)
+
+
+def _unit(status: LeaseStatus) -> str:
+    return "tick" if status.kind is Kind.SCHEDULE else "iteration"
