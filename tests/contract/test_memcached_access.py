@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from election import BadStoreURL, StoreUnavailable, open_register
+from election.register import Swap
 from election.stores.access import ServerAccess
 from election.stores.memcached.register import MemcachedRegister
 from politics.ops.doctor import findings, probe
@@ -357,3 +358,23 @@ def test_invalid_url_is_rejected_without_the_password(url: str, keyword: str) ->
     with pytest.raises(BadStoreURL, match=keyword) as caught:
         open_register(url)
     assert "hunter2" not in str(caught.value)
+
+
+def test_requests_longer_than_a_tls_record_are_answered(tls: tuple[str, ...], directory: Path) -> None:
+    """memcached before 1.6.39 stops reading if a command ends in the middle of its second record."""
+    with (
+        RestrictedMemcached(*tls) as server,
+        client(f"memcacheds://{server.address}?ca={directory}/ca.pem&timeout={SOON}") as register,
+    ):
+        assert isinstance(register, MemcachedRegister)
+        for size in 250, 400, 700, 1000:
+            swaps = [Swap(f"{size}/{number}", b"x" * size, None) for number in range(48)]
+            answers: list[Any] = []
+            register.swap_batch(swaps, answers)
+            assert len(answers) == len(swaps)
+            assert None not in answers
+        version = None
+        for size in 16_000, 16_350, 20_000, 40_000:
+            version = register.swap("long", b"x" * size, version)
+            assert version is not None
+        assert register.versions([f"{number:0>79}" for number in range(1024)]) == [None] * 1024

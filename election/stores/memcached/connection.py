@@ -36,14 +36,17 @@ from election.stores.memcached import name_index
 from election.stores.memcached.protocol import (
     ITEM_TTL_SECONDS,
     NO_CAS,
+    TLS_RECORD_BYTES,
     CachedItem,
     Items,
     format_item_response,
     gets,
     key,
+    pack,
     parse_items,
     parse_swap,
     swap,
+    write,
 )
 
 IDENTITY_KEY = b"politics-identity"
@@ -173,20 +176,22 @@ class ServerConnection:
             answers.append(None)
             return
         cells = [key(item.name) for item in sent]
-        commands = [
-            # A missing cell is only ever created as a vacant record, which is valid in any epoch.
-            swap(cell, data, None, IDENTITY_KEY)
-            if expected is None
-            else swap(cell, data, expected.cas, IDENTITY_KEY, flags=self._flags)
-            for cell, (_, data, expected) in zip(cells, sent, strict=True)
-        ]
+        commands = []
+        for cell, (_, data, expected) in zip(cells, sent, strict=True):
+            if expected is None:
+                # A missing cell is only ever created as a vacant record, which is valid in any epoch.
+                commands.append(write(cell, data, None))
+            else:
+                commands.append(write(cell, data, expected.cas, self._flags))
+            commands.append(gets(cell, IDENTITY_KEY))
         parsers = [functools.partial(self._parse_swap, cell, item.data) for cell, item in zip(cells, sent, strict=True)]
-        for cas, _ in self._pipeline(b"".join(commands), parsers):
+        for cas, _ in self._pipeline(commands, parsers):
             answers.append(None if cas is None else EpochVersion(self.epoch, cas))
 
     def swap_one(self, name: str, data: bytes, expected: EpochVersion | None) -> EpochVersion | None:
         """Fast path of `swap` for a single cell."""
-        if expected is None or not self._is_current(expected):
+        may_span_records = len(data) > TLS_RECORD_BYTES // 2
+        if expected is None or may_span_records or not self._is_current(expected):
             answers: list[EpochVersion | None] = []
             self.swap([Swap(name, data, expected)], answers)
             return answers[0]
@@ -229,7 +234,7 @@ class ServerConnection:
     def _fetch(self, *keys: bytes) -> Items:
         """Return the items as read within a single epoch, updating `epoch` if the server has restarted."""
         for _ in range(5):
-            (answer,) = self._pipeline(gets(*keys, IDENTITY_KEY), [parse_items])
+            (answer,) = self._pipeline([gets(*keys, IDENTITY_KEY)], [parse_items])
             items: Items = answer[0]
             if found := items.get(IDENTITY_KEY):
                 known = self.epoch and self._identity == found.data
@@ -246,9 +251,10 @@ class ServerConnection:
                 self._client.add(IDENTITY_KEY, uuid.uuid4().hex, noreply=False)
         raise ValueError("it keeps losing its identity key")
 
-    def _pipeline(self, commands: bytes, parsers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:
+    def _pipeline(self, commands: list[bytes], parsers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:
         """Pipeline the commands, and yield each parsed response as it arrives."""
-        self.socket.sendall(commands)
+        for chunk in pack(commands):
+            self.socket.sendall(chunk)
         return self._parse_responses(self.socket.recv(RECV_BYTES), parsers)
 
     def _parse_responses(self, received: bytes, parsers: Iterable[Callable[[bytes, int], Any]]) -> Iterator[Any]:

@@ -11,6 +11,7 @@ include its end offset, so they work with both blocking and non-blocking sockets
 import functools
 import hashlib
 import re
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 from urllib.parse import quote
 
@@ -21,6 +22,7 @@ ITEM_TTL_SECONDS = 30 * 24 * 3600
 MAX_KEY_BYTES = 250
 NO_CAS = b"0"
 """A CAS id that no item has."""
+TLS_RECORD_BYTES = 16384
 
 
 class CachedItem(NamedTuple):
@@ -49,15 +51,34 @@ def gets(*keys: bytes) -> bytes:
     return b"gets %b\r\n" % b" ".join(keys)
 
 
-def swap(key: bytes, data: bytes, cas: bytes | None, *others: bytes, flags: int = 0) -> bytes:
-    """Build a write conditional on `cas` (None: the item must not exist), then a `gets` for `key` and `others`.
-
-    Parse the response with `parse_swap`.
-    """
-    keys = b" ".join((key, *others))
+def write(key: bytes, data: bytes, cas: bytes | None, flags: int = 0) -> bytes:
+    """Build a write conditional on `cas` (None: the item must not exist)."""
     if cas is None:
-        return b"add %b %d %d %d\r\n%b\r\ngets %b\r\n" % (key, flags, ITEM_TTL_SECONDS, len(data), data, keys)
-    return b"cas %b %d %d %d %b\r\n%b\r\ngets %b\r\n" % (key, flags, ITEM_TTL_SECONDS, len(data), cas, data, keys)
+        return b"add %b %d %d %d\r\n%b\r\n" % (key, flags, ITEM_TTL_SECONDS, len(data), data)
+    return b"cas %b %d %d %d %b\r\n%b\r\n" % (key, flags, ITEM_TTL_SECONDS, len(data), cas, data)
+
+
+def swap(key: bytes, data: bytes, cas: bytes | None, *others: bytes, flags: int = 0) -> bytes:
+    """Build a `write`, then a `gets` for `key` and `others`. Parse the response with `parse_swap`."""
+    return write(key, data, cas, flags) + gets(key, *others)
+
+
+def pack(commands: Iterable[bytes]) -> Iterator[bytes]:
+    """Join whole commands into chunks that each fit in a TLS record. A longer command is a chunk of its own.
+
+    If a command spans two records, memcached before 1.6.39 may read only that command's part of the second. It then
+    waits for the socket, while the remaining commands sit in OpenSSL's buffer.
+    """
+    chunk = list[bytes]()
+    size = 0
+    for command in commands:
+        if chunk and size + len(command) > TLS_RECORD_BYTES:
+            yield b"".join(chunk)
+            chunk.clear()
+            size = 0
+        chunk.append(command)
+        size += len(command)
+    yield b"".join(chunk)
 
 
 _VALUE_HEADER = re.compile(rb"VALUE ([!-~]{1,250}) (\d{1,10}) (\d{1,9}) (\d{1,20})\r\n").match
