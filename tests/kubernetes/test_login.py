@@ -3,6 +3,8 @@
 import base64
 import json
 import os
+import select
+import socket
 import subprocess
 import sys
 import traceback
@@ -195,6 +197,7 @@ def test_hanging_plugin_times_out_and_is_replaced(home, opened, monkeypatch):
         ({"token": "hidden\nhidden"}, "line break"),
         ({"token": ["hidden"]}, "wrong type"),
         ({"auth-provider": {"name": "unknown"}}, "no token"),
+        ({"auth-provider": {"name": "oidc", "config": {"refresh-token": "hidden"}}}, "kubectl"),
         ('token: "hidden', "YAML"),
     ],
 )
@@ -207,3 +210,19 @@ def test_unusable_user_gets_no_binding_and_no_token_is_shown(home, opened, user,
     assert keyword in report
     assert "rolebinding" not in report
     assert "hidden" not in report
+
+
+def test_expired_oidc_token_is_left_for_kubectl_to_refresh(home, opened, namespace):
+    claims = encoded(b'{"exp": 100}').rstrip("=")
+    with socket.create_server(("127.0.0.1", 0)) as issuer:
+        settings = {"idp-issuer-url": f"https://127.0.0.1:{issuer.getsockname()[1]}", "refresh-token": "single-use"}
+
+        def write(token):
+            provider = {"name": "oidc", "config": settings | {"id-token": token}}
+            return home.write({"auth-provider": provider}, namespace=namespace)
+
+        register = opened(write(f"e30.{claims}.c3R1Yg"))
+        assert "kubectl" in str(read_error(register))
+        write(home.api.tokens["worker"])
+        assert register.read("x") is None
+        assert not select.select([issuer], [], [], 0)[0], "the issuer was contacted"

@@ -73,6 +73,7 @@ class EtcdConnection:
             # A bare context has no strict X.509 checks; see `election.stores.access.tls_context`.
             with no_fork:
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             adapter.poolmanager.connection_pool_kw["ssl_context"] = context
         scheme = "https" if settings.tls else "http"
         session.mount(f"{scheme}://", adapter)

@@ -4,6 +4,7 @@ The pool is the same in every supported version of the client, unlike the genera
 writes and never times out, so its retries are off here and every request has a timeout.
 """
 
+import base64
 import contextlib
 import http.client
 import json
@@ -14,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import unquote_to_bytes, urlencode, urlsplit
 
 from kubernetes.client import Configuration
 from kubernetes.client.rest import RESTClientObject
@@ -56,6 +57,8 @@ class ClusterAccess:
     namespace: str
     tls: ssl.SSLContext
     headers: Sequence[tuple[str, str]] = field(repr=False)
+    login_advice: str = ""
+    """Added to the error if the API server does not accept the user."""
 
     @property
     def server(self) -> str:
@@ -69,7 +72,7 @@ class ClusterAccess:
 
 
 def auth_provider_token(provider: Json) -> str:
-    """Return the token of a user's legacy `auth-provider` entry, such as OIDC. The client refreshes it if necessary."""
+    """Return the token of a user's legacy `auth-provider` entry other than OIDC. The client may refresh it."""
     entries = {"context": {"cluster": "-", "user": "-"}, "cluster": {"server": ""}, "user": {"auth-provider": provider}}
     config = {f"{kind}s": [{"name": "-", kind: entry}] for kind, entry in entries.items()}
     configuration = Configuration()
@@ -89,6 +92,29 @@ def _proxy(cluster: ClusterAccess) -> str | None:
     return get_environ_proxies(cluster.server).get(server.scheme)
 
 
+def _set_proxy(configuration: Configuration, url: str | None) -> None:
+    """Make the client use this proxy, or none. urllib3 would ignore the user and password in an HTTP proxy's URL."""
+    configuration.proxy = url
+    configuration.no_proxy = None
+    if not url or url.startswith("socks"):
+        return
+    proxy = urlsplit(url if "://" in url else f"http://{url}")
+    login, _, address = proxy.netloc.rpartition("@")
+    configuration.proxy = f"{proxy.scheme}://{address}"
+    if login:
+        pair = unquote_to_bytes(login if ":" in login else f"{login}:")
+        configuration.proxy_headers = {"Proxy-Authorization": f"Basic {base64.b64encode(pair).decode()}"}
+
+
+def _pool_manager(configuration: Configuration) -> Any:
+    try:
+        return RESTClientObject(configuration).pool_manager
+    except ImportError:
+        raise StoreUnavailable(
+            "A SOCKS proxy for Kubernetes needs PySocks. Run: pip install PySocks", permanent=True
+        ) from None
+
+
 class KubernetesConnection:
     """One HTTP connection, which opens on the first request. Not thread-safe."""
 
@@ -98,8 +124,8 @@ class KubernetesConnection:
         configuration.host, configuration.verify_ssl = cluster.server, cluster.tls.check_hostname
         configuration.tls_server_name = cluster.entry.get("tls-server-name")
         with self.errors():
-            configuration.proxy, configuration.no_proxy = _proxy(cluster), None
-            self._pools = pools = RESTClientObject(configuration).pool_manager
+            _set_proxy(configuration, _proxy(cluster))
+            self._pools = pools = _pool_manager(configuration)
         pools.connection_pool_kw.update(ssl_context=cluster.tls, ca_certs=None)
         # urllib3's default queue has a lock, which Ctrl-C or a fork can leave locked.
         queue = staticmethod(lambda _size: SimpleQueue[Any]())

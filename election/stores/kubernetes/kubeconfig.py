@@ -13,6 +13,7 @@ import yaml
 from election.stores.kubernetes.leases import Json
 
 _PATH_FIELDS = ("certificate-authority", "client-certificate", "client-key", "tokenFile")
+_IMPERSONATION_FIELDS = ("as", "as-uid", "as-groups", "as-user-extra")
 
 
 class BadKubeconfig(ValueError):
@@ -27,6 +28,16 @@ class Context:
     namespace: str
     cluster: Json = field(repr=False)
     user: Json = field(repr=False)
+
+    @property
+    def has_oidc_token(self) -> bool:
+        """Whether the user logs in with the ID token of a legacy `auth-provider: oidc` entry."""
+        return self.user.get("auth-provider", {}).get("name") == "oidc" and "token" not in self.user
+
+
+def uses_tls(cluster: Json) -> bool:
+    """Return whether a cluster's server is reached over HTTPS. One without a scheme is not."""
+    return str(cluster["server"]).lower().startswith("https://")
 
 
 def default_files() -> list[str]:
@@ -63,8 +74,9 @@ def load_context(files: Sequence[str], name: str = "") -> Context:
     if not isinstance(cluster.get("server"), str):
         raise BadKubeconfig(f"the cluster {context['cluster']!r} has no server")
     # `kubectl proxy` serves plain HTTP and needs no user. Anywhere else, a missing user would mean anonymous access.
-    needs_user = not cluster["server"].startswith("http://")
-    user = _entry(found, "user", context["user"], required=needs_user) if "user" in context else {}
+    user = _entry(found, "user", context["user"], required=uses_tls(cluster)) if "user" in context else {}
+    if not uses_tls(cluster):  # like kubectl, send no credentials in plain text
+        user = {key: value for key, value in user.items() if key in _IMPERSONATION_FIELDS}
     return Context(name, str(context.get("namespace", "default")), cluster, user)
 
 

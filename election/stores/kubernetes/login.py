@@ -17,7 +17,14 @@ from election.errors import StoreUnavailable
 from election.runtime.forks import ProcessLocal, no_fork
 from election.stores.kubernetes import connection
 from election.stores.kubernetes.connection import ClusterAccess, ClusterSettings, auth_provider_token
-from election.stores.kubernetes.kubeconfig import BadKubeconfig, Context, default_files, load_context, pod_context
+from election.stores.kubernetes.kubeconfig import (
+    BadKubeconfig,
+    Context,
+    default_files,
+    load_context,
+    pod_context,
+    uses_tls,
+)
 from election.stores.kubernetes.leases import Json
 from election.stores.kubernetes.plugin import Credential, is_interactive, run_plugin, without_secrets
 
@@ -29,6 +36,11 @@ TOKEN_FILE_SECONDS = 60.0
 """How often a token file is read. The kubelet rotates a token long before it expires."""
 EXPIRED_CREDENTIAL_SECONDS = 10.0
 """How long a credential is used if it has expired on arrival, which suggests that the local clock is ahead."""
+OIDC_ADVICE = (
+    "politics does not refresh the token of `auth-provider: oidc`. Run any kubectl command to refresh it, "
+    "or use an exec plugin such as kubelogin"
+)
+PLAIN_HTTP_ADVICE = "Credentials are never sent over plain HTTP. Use an https:// server in the kubeconfig"
 
 
 @dataclass(slots=True)
@@ -140,7 +152,9 @@ class Login:
                 credential = _credential(context, ca, attempt.credential.token)
                 tls = _tls_context(context.cluster, ca, credential)
                 headers = _headers(context.user, credential.token)
-            attempt.access, attempt.error = ClusterAccess(context.cluster, context.namespace, tls, headers), None
+                advice = _login_advice(context)
+            attempt.access = ClusterAccess(context.cluster, context.namespace, tls, headers, advice)
+            attempt.error = None
             attempt.rejected = bool(last_run and last_run.rejected and last_run.credential == credential)
             attempt.credential = credential
             lifetime = math.inf if credential.expires_at is None else credential.expires_at - time.time()
@@ -170,13 +184,13 @@ def _credential(context: Context, ca: bytes, last_token: str) -> Credential:
     user = context.user
     certificate, key = _file_or_data(user, "client-certificate"), _file_or_data(user, "client-key")
     if "tokenFile" in user:
-        try:
-            if not (token := Path(user["tokenFile"]).read_text().strip()):
-                raise BadKubeconfig(f"{user['tokenFile']} is empty")
-        except (OSError, BadKubeconfig):
-            if not (token := user.get("token", "")):
-                raise
-        return Credential(token, certificate, key, time.time() + TOKEN_FILE_SECONDS)
+        return Credential(_token_from_file(user), certificate, key, time.time() + TOKEN_FILE_SECONDS)
+    if context.has_oidc_token:
+        # Many issuers accept a refresh token only once. Using it without saving its successor would log kubectl out.
+        token = user["auth-provider"].get("config", {}).get("id-token")
+        if not token:
+            raise StoreUnavailable(f"The kubeconfig has no id-token. {OIDC_ADVICE}", permanent=True)
+        return Credential(token, certificate, key)
     if "auth-provider" in user and "token" not in user:
         try:
             return Credential(auth_provider_token(user["auth-provider"]), certificate, key)
@@ -186,6 +200,26 @@ def _credential(context: Context, ca: bytes, last_token: str) -> Credential:
     if "exec" in user and not (certificate or user.keys() & {"token", "username"}):
         return run_plugin(user["exec"], context.cluster, ca, last_token)
     return Credential(user.get("token", "").strip(), certificate, key)
+
+
+def _token_from_file(user: Json) -> str:
+    """Return the token in the user's `tokenFile`, or else the entry's own `token`."""
+    try:
+        token = Path(user["tokenFile"]).read_text().strip()
+        if not token:
+            raise BadKubeconfig(f"{user['tokenFile']} is empty")
+    except (OSError, BadKubeconfig):
+        if "token" not in user:
+            raise
+        token = user["token"]
+    return token
+
+
+def _login_advice(context: Context) -> str:
+    """Return what to do if the API server does not accept this context's user, or "" if there is no special advice."""
+    if not uses_tls(context.cluster):
+        return PLAIN_HTTP_ADVICE
+    return OIDC_ADVICE if context.has_oidc_token else ""
 
 
 def _file_or_data(entry: Json, name: str) -> bytes:
@@ -221,6 +255,7 @@ def _tls_context(cluster: Json, ca: bytes, credential: Credential) -> ssl.SSLCon
     with no_fork:
         context = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a cluster's CA is often an intermediate, without its root
     if cluster.get("insecure-skip-tls-verify"):
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if credential.certificate:

@@ -101,6 +101,8 @@ class KubernetesSession:
             text += permission_advice(str(message.get("message")), cluster.namespace)
         if status == HTTPStatus.UNAUTHORIZED or ANONYMOUS in text:
             self._login.reject(cluster)  # the user may have logged in since the credentials were loaded
+            if cluster.login_advice:
+                text += f". {cluster.login_advice}"
         if self._denied_since is None:
             self._denied_since = uptime()
         return error(text, permanent=uptime() - self._denied_since >= DENIAL_GRACE_SECONDS)
