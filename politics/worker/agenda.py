@@ -19,7 +19,7 @@ from election.term import Note
 from politics.runtime.outcome import CANCELED
 from politics.worker.attempts import Attempts, implies_crash
 from politics.worker.cron.schedule import to_datetime
-from politics.worker.slots import Slot, Turn, learn, may_be_lost, next_turn, schedule_retry
+from politics.worker.slots import Failures, Slot, Turn, learn, may_be_lost, next_turn, schedule_retry
 from politics.worker.triggers import cancels, triggers_after
 
 TRIGGER, CANCEL, VOID = "trigger", "cancel", "void"
@@ -190,7 +190,9 @@ class SlotAgenda:
         if known and canceled and (dropped or known.number in turn.given_up):
             dropped = (SkippedWork.canceled(f"iteration {known.number}", {"slot": known.number + 1}),)
             turn = replace(turn, given_up=tuple(number for number in turn.given_up if number != known.number))
-        return _slot_assignment(turn, dropped, paused=paused)
+        if known:
+            dropped += repeated_interruptions(known.failures, turn.slot.failures)
+        return _slot_assignment(turn, dropped, paused=paused, lost=lost)
 
     def begin(self, assignment: Assignment) -> None:
         """Mark the slot as started."""
@@ -241,9 +243,23 @@ def dropped_retry(label: str, before: Attempts, after: Attempts) -> tuple[Skippe
     return (SkippedWork(f"not retrying {label}: the group is paused, or a later run is due"),)
 
 
-def _slot_assignment(turn: Turn, dropped: tuple[SkippedWork, ...] = (), *, paused: bool = False) -> Assignment:
+def repeated_interruptions(before: Failures, after: Failures) -> tuple[SkippedWork, ...]:
+    """Return a report if a decision has counted another interruption of a job that keeps being interrupted."""
+    if after.interruptions <= before.interruptions or not after.keeps_being_interrupted:
+        return ()
+    text = (
+        f"the job has been interrupted {after.interruptions} times in a row. If it takes longer than its process "
+        "lives, run it in a process of its own, or set finish_on_stop and a longer grace"
+    )
+    return (SkippedWork(text),)
+
+
+def _slot_assignment(
+    turn: Turn, dropped: tuple[SkippedWork, ...] = (), *, paused: bool = False, lost: bool = False
+) -> Assignment:
     number, skipped = turn.slot.number, list(dropped)
-    skipped += [SkippedWork(f"not rerunning iteration {lost}, which may be unfinished") for lost in turn.given_up]
+    why = "which may not have run: the store lost its record" if lost else "which may be unfinished"
+    skipped += [SkippedWork(f"not rerunning iteration {given_up}, {why}") for given_up in turn.given_up]
     if failed := turn.failed:
         label, attempts = f"iteration {failed.number}", failed.attempts
         skipped.append(SkippedWork.crashed(label, {"slot": failed.number}, attempts.error, attempts.number - 1))

@@ -7,8 +7,9 @@ A slot starts every `iteration_length` seconds. The lease record's metadata desc
   time when it received the record. That estimate is late by the record's age and never early, so the earliest wins.
 - A leader writes its first slot in the compare-and-swap that takes the lease, so every leader's slot is on record.
 - A leader writes `done` before it releases the lease. Otherwise the next leader would run the job again.
-- `failures` (consecutive, across leaders), `error` and `ok_ms` (the start of the last successful run) are only for
-  monitoring. No decision depends on them.
+- `failures` (consecutive, across leaders), `error`, `interruptions`, `dropped` and `ok_ms` (the start of the last
+  successful run) are for monitoring. They never decide whether a slot runs, but `priority.py` reads `error` and `ok_ms`
+  to decide who runs it.
 - `crashes`, `errors`, `retries` and `retry_ms` count and limit the reruns of a slot. See `attempts.py`.
 """
 
@@ -24,12 +25,16 @@ from election.rules import View, is_own_takeover
 from politics.worker.attempts import Attempts, read_attempts
 
 RUNNING, DONE = "running", "done"
-FAILURES, ERROR = "failures", "error"
+FAILURES, ERROR, INTERRUPTIONS, DROPPED = "failures", "error", "interruptions", "dropped"
 """The metadata keys for `Failures`. Ticks use them too."""
 SUCCEEDED = "ok_ms"
 """The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
 MAX_ERROR_BYTES = 100
 """The maximum JSON size of an error in the record, which must leave room for operator commands."""
+MAX_LOST_RUNS = 99
+"""The counts of interrupted and dropped runs stop here, which bounds their size in the record."""
+MANY_INTERRUPTIONS = 4
+"""This many interruptions in a row are reported. A rolling deployment may interrupt the same run a few times."""
 MAX_SLOT_NUMBER = 2**53 - 1
 """Slot numbers wrap to 1 after this, so a leader never writes one that readers reject."""
 FAR_MS = 2**42
@@ -40,18 +45,41 @@ MAX_SLOTS_WITHOUT_YIELDING = 10
 
 @dataclass(frozen=True, slots=True)
 class Failures:
-    """The number of consecutive failures, and the first line of the last error."""
+    """What has gone wrong with a job recently, across leaders.
+
+    Args:
+        count: the number of consecutive failures.
+        error: the first line of the last error.
+        interruptions: how often a leader has found a run unfinished without a crash, since a run last ended.
+        dropped: the runs that were skipped because the store had lost the record, since a run last ended.
+    """
 
     count: int = 0
     error: str = ""
+    interruptions: int = 0
+    dropped: int = 0
+
+    @property
+    def keeps_being_interrupted(self) -> bool:
+        """Whether the job may never finish, e.g. because it outlasts its processes."""
+        return self.interruptions >= MANY_INTERRUPTIONS
 
     def after(self, error: str) -> "Failures":
         """Return the state after a run that failed with `error`, or succeeded if `error` is empty."""
         return Failures(self.count + 1, first_line(error, MAX_ERROR_BYTES)) if error else Failures()
 
+    def after_interruption(self) -> "Failures":
+        """Return the state after a run was cut short by a shutdown, a handover or the loss of its lease."""
+        return replace(self, interruptions=min(self.interruptions + 1, MAX_LOST_RUNS))
+
+    def after_dropping(self, runs: int) -> "Failures":
+        """Return the state after skipping this many runs, which a leader that was lost may have started."""
+        return replace(self, dropped=min(self.dropped + runs, MAX_LOST_RUNS))
+
     def note(self) -> dict[str, Any]:
         """Return the metadata to store."""
-        return {FAILURES: self.count, ERROR: self.error} if self.count else {}
+        note = {FAILURES: self.count, ERROR: self.error, INTERRUPTIONS: self.interruptions, DROPPED: self.dropped}
+        return {key: value for key, value in note.items() if value}
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,10 +167,19 @@ def count_crash(attempts: Attempts, failures: Failures, *, rerun: bool) -> tuple
 
 def read_failures(note: Mapping[str, Any]) -> Failures:
     """Return the failures in a record's metadata."""
-    count, error = note.get(FAILURES), note.get(ERROR)
-    if type(count) is not int or not 0 < count <= MAX_SLOT_NUMBER:
-        return Failures()
-    return Failures(count, first_line(error, MAX_ERROR_BYTES) if isinstance(error, str) else "")
+    count = _read_count(note, FAILURES, MAX_SLOT_NUMBER)
+    error = note.get(ERROR)
+    return Failures(
+        count,
+        error=first_line(error, MAX_ERROR_BYTES) if count and isinstance(error, str) else "",
+        interruptions=_read_count(note, INTERRUPTIONS, MAX_LOST_RUNS),
+        dropped=_read_count(note, DROPPED, MAX_LOST_RUNS),
+    )
+
+
+def _read_count(note: Mapping[str, Any], key: str, limit: int) -> int:
+    count = note.get(key)
+    return count if type(count) is int and 0 < count <= limit else 0
 
 
 def first_line(error: str, max_bytes: int) -> str:
@@ -230,6 +267,8 @@ def next_turn(
         if crashed:
             attempts, failures = count_crash(known.attempts, known.failures, rerun=may_rerun)
             known = replace(known, attempts=attempts, failures=failures)
+        elif not canceled:
+            known = replace(known, failures=known.failures.after_interruption())
         if known.attempts.exhausted:
             failed = known
         elif may_rerun:
@@ -247,6 +286,8 @@ def next_turn(
         slot, skipped = replace(slot, number=1), 0
     if lost and not rerun:
         given_up = (*given_up, slot.number)
+        if not paused:  # it would have been skipped anyway
+            slot = replace(slot, failures=slot.failures.after_dropping(1))
         return Turn(replace(slot, done=True), run=False, skipped=skipped, given_up=given_up, failed=failed)
     return Turn(slot, run=True, takeover=lost, skipped=skipped, given_up=given_up, failed=failed)
 

@@ -22,6 +22,7 @@ from politics.worker.agenda import (
     SkippedWork,
     dropped_retry,
     format_instant,
+    repeated_interruptions,
     tick_ms,
 )
 from politics.worker.attempts import MAX_CRASHES, implies_crash
@@ -150,6 +151,7 @@ class TickAgenda:
         dropped = dropped_retry(f"tick {name}", known.attempts, turn.tick.attempts)
         if dropped and canceled:
             dropped = (SkippedWork.canceled(f"tick {name}", {"tick": name}),)
+        dropped += repeated_interruptions(known.failures, turn.tick.failures)
         return _tick_assignment(turn, dropped, known, canceled=canceled)
 
     def _seen_at(self) -> int:

@@ -64,7 +64,7 @@ class Tick:
         attempts: the unsuccessful attempts at this tick.
         succeeded: when the last successful run started; 0 if none is recorded.
         backfill: the job's `term.tick`, if this run is a backfill. `at` then only identifies the run. A backfill
-            changes neither `failures` nor `succeeded`.
+            changes neither the count of `failures` nor `succeeded`.
         latest: during and after a backfill, the `work` of the tick before it. Otherwise empty.
         owner: the length of the name under which the writer announces itself: the lease name, or the part of it that
             names a `Scheduler`. 0 if the writer does not announce itself. Only monitoring reads this and `latest`.
@@ -108,7 +108,7 @@ class Tick:
     def with_result(self, error: str, started_ms: int) -> "Tick":
         """Count a run that failed with `error`, or succeeded if that is empty."""
         if self.backfill is not None:
-            return self
+            return replace(self, failures=replace(self.failures, interruptions=0, dropped=0))
         return replace(self, failures=self.failures.after(error), succeeded=self.succeeded if error else started_ms)
 
     def note(self) -> dict[str, Any]:
@@ -130,6 +130,8 @@ class Tick:
         note |= self.attempts.note() | success_note(self.succeeded)
         if self.failures.count:  # always written, or a crash would clear the alert
             note[FAILURES] = self.failures.count
+        if len(self.skipped) < MAX_SKIP_ENTRIES:  # the other counts need the room of one entry
+            note |= replace(self.failures, error="").note()
         if self.skipped:
             note["skipped"] = [[skip.last, skip.count, skip.reason] for skip in self.skipped]
             return note  # the rest is only for monitoring, and can wait until there is room

@@ -230,6 +230,8 @@ def next_turn(
     if drops_retry := canceled and known.attempts.retry_ms > 0:
         known = replace(known, attempts=known.attempts.with_retry(0))
     if known.work == RUNNING:
+        if not crashed and not canceled:
+            known = replace(known, failures=known.failures.after_interruption())
         rerun_paused = paused or (released is not None and released < resumed)
         known = _after_interruption(known, crashed=crashed, rerun=rules.rerun and not rerun_paused and not canceled)
     if known.work == RUNNING:
@@ -241,6 +243,8 @@ def next_turn(
     if chosen is None and (triggered or (is_new and rules.at_start and not paused)):
         chosen = _instant_for_trigger(missed[-1].last if missed else known.passed, rules, wall)
         known = known if chosen is None else replace(known, trigger=trigger)
+    dropped = sum(skip.count or 1 for skip in missed if skip.reason == "doubt")
+    known = replace(known, failures=known.failures.after_dropping(dropped))
     known = replace(known, skipped=shorten_skips([*known.skipped, *missed]))
     if chosen is not None:
         tick = replace(known, at=chosen, work=RUNNING, through=0, attempts=Attempts(), backfill=backfill)

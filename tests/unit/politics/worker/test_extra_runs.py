@@ -195,6 +195,7 @@ def test_largest_metadata_leaves_room_for_commands(is_backfill):
     late, name = YEAR_9999_MS - 1, '"' * (MAX_BACKFILL_ID_LENGTH if is_backfill else MAX_TRIGGER_LENGTH)
     skipped = (ticks.Skip(late, 10**9, "interrupted"),) * ticks.MAX_SKIP_ENTRIES
     attempts, failures = Attempts(4, MAX_ERRORS, MAX_RETRIES), Failures(10**9).after("☃" * 100)
+    failures = replace(failures, interruptions=99, dropped=99)
     running = ticks.Tick(
         late - 2, ticks.RUNNING, 0, late, name, skipped, late - 1, late, failures, attempts, FAR_MS - 1
     )

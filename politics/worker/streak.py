@@ -1,0 +1,71 @@
+"""`FailureStreak`: the consecutive failures of a job that runs for as long as it holds its lease."""
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from election.clock import Clock
+from election.record import Record
+from election.term import Note, metadata_at
+from politics.worker.slots import Failures, read_failures
+
+RECOVERY_SECONDS = 60.0
+"""Such a job may never return, so it counts as healthy again once it has run for this long."""
+MIN_FAILURE_GAP_SECONDS = 5.0
+"""Failures in quicker succession count as one. The job restarts quickly, and a short outage must not raise an alarm."""
+
+
+class FailureStreak:
+    """Keeps the failures of a shard, a leader's loop or a consumer in its lease's note, under the usual keys.
+
+    Renewals and the release write them, so they cost no request. The renewer may read the note on any thread.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._failures = Failures()
+        self._counted_at = -math.inf
+        self._recovers_at = math.inf
+        self._has_read_record = False
+
+    def inherit(self, record: Record | None) -> None:
+        """Continue the count of the previous holder. If the store has lost its record, keep what is known."""
+        if record is None or not record.note:
+            return
+        failures = read_failures(record.note)
+        # Otherwise one short outage would count once for each standby that takes over during it.
+        if self._has_read_record and failures.count > self._failures.count:
+            self._counted_at = self._clock.now()
+        self._failures = failures
+        self._recovers_at = math.inf
+        self._has_read_record = True
+
+    def start(self) -> None:
+        """Note that the job is being called."""
+        self._recovers_at = self._clock.now() + RECOVERY_SECONDS
+
+    def fail(self, error: str) -> None:
+        """Count a failure. The streak then lasts until the next `start` has recovered, or until `succeed`."""
+        now = self._clock.now()
+        failures = self._current(now)
+        if not failures.count or now >= self._counted_at + MIN_FAILURE_GAP_SECONDS:
+            failures = failures.after(error or "failed")
+            self._counted_at = now
+        self._failures = failures
+        self._recovers_at = math.inf
+        self._has_read_record = True
+
+    def succeed(self) -> None:
+        """End the streak, because the job is known to work."""
+        self._failures = Failures()
+
+    def around(self, note: Note) -> Note:
+        """Return a note that adds the streak to `note` whenever it is written."""
+
+        def with_failures(now: float) -> Mapping[str, Any]:
+            return {**metadata_at(note, now), **self._current(now).note()}
+
+        return with_failures
+
+    def _current(self, now: float) -> Failures:
+        return Failures() if now >= self._recovers_at else self._failures
