@@ -36,6 +36,7 @@ nav:
           - Borrowing: docs/borrowing.md
           - Networks without multicast: docs/no-multicast.md
   - Operations:
+      - Operating a store: docs/store-operations.md
       - Kubernetes: docs/kubernetes.md
       - Run history: docs/history.md
       - Dashboard: docs/dashboard.md
