@@ -345,7 +345,7 @@ class Candidate:
                 return self.attempt(plan)
             return self._attempt(plan, polled=True)
 
-        timeout = total_seconds(timeout)
+        timeout = total_seconds(timeout, "timeout")
         end = math.inf if timeout is None else self._clock.now() + timeout
 
         def remaining() -> float:

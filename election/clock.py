@@ -101,7 +101,7 @@ class LostEvent:
         # Create the underlying event lazily, but before checking `is_set`, so that a concurrent `wake` finds it.
         event: threading.Event = vars(self).setdefault("_event", threading.Event())
         clock = self._term._clock
-        end = float("inf") if timeout is None else clock.now() + total_seconds(timeout)
+        end = float("inf") if timeout is None else clock.now() + total_seconds(timeout, "timeout")
         while not self.is_set():
             now = clock.now()
             if now >= end:

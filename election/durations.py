@@ -1,4 +1,4 @@
-"""Durations: seconds or a `timedelta` in Python; `90`, `90s`, `5m`, `12h` or `1d` in options and the environment."""
+"""Durations: `90`, `90s`, `5m`, `12h` or `1d` in options, the environment and Python. Python adds `timedelta`."""
 
 import math
 import sys
@@ -7,10 +7,10 @@ from numbers import Real
 from typing import TypeAlias, overload
 
 from election.errors import BadPolicy
-from election.validation import ErrorType
+from election.validation import ErrorType, quoted
 
-Duration: TypeAlias = float | timedelta
-"""A number of seconds, or a `timedelta`."""
+Duration: TypeAlias = float | timedelta | str
+"""A number of seconds, a `timedelta`, or text such as `"300"` or `"5m"`."""
 
 SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 YEAR_SECONDS = 366 * SECONDS_PER_UNIT["d"]
@@ -39,7 +39,7 @@ def to_seconds(
     error: ErrorType = ...,
 ) -> float | None: ...
 def to_seconds(
-    value: object,
+    value: Duration | None,
     setting: str,
     *,
     minimum: float = 0,
@@ -51,7 +51,7 @@ def to_seconds(
     """Convert a duration argument to seconds. None is passed through, for optional settings.
 
     Args:
-        value: a number of seconds or a `timedelta`.
+        value: a `Duration`.
         setting: the name to use in the error message.
         minimum: the shortest accepted duration, in seconds.
         maximum: the longest accepted duration, in seconds.
@@ -60,34 +60,41 @@ def to_seconds(
         error: the exception class to raise.
 
     Raises:
-        BadPolicy: `value` has another type (bool and str included), or is NaN, negative or out of range.
+        BadPolicy: `value` has another type (bool included), or is NaN, negative or out of range.
     """
     if value is None:
         return None
-    number = value.total_seconds() if isinstance(value, timedelta) else value
+    number: object = total_seconds(value, setting, error=error)
     if isinstance(number, int) and abs(number) > sys.float_info.max:  # `float` would overflow
-        raise error(f"{setting} must be a realistic number of seconds, not {value!r}")
+        raise error(f"{setting} must be a realistic number of seconds, not {quoted(value)}")
     if isinstance(number, bool) or not isinstance(number, Real) or math.isnan(seconds := float(number)):
-        raise error(f"{setting} must be a number of seconds or a timedelta, not {value!r}")
+        raise error(f"{setting} must be a number of seconds, a timedelta or text such as '5m', not {quoted(value)}")
     if not minimum <= seconds <= maximum or (positive and seconds == 0):
         lower = "more than 0" if positive and not minimum else f"at least {minimum:.10g}"
         upper = f" and at most {maximum:.10g}" if maximum < math.inf else ""
         raise error(f"{setting} must be {lower}{upper} seconds, not {seconds:.10g}")
     if seconds == math.inf and not infinite:
-        raise error(f"{setting} must be a finite number of seconds, not {value!r}")
+        raise error(f"{setting} must be a finite number of seconds, not {quoted(value)}")
     return seconds
 
 
 @overload
-def total_seconds(value: Duration) -> float: ...
+def total_seconds(value: Duration, setting: str = ..., *, error: ErrorType = ...) -> float: ...
 @overload
-def total_seconds(value: None) -> None: ...
-def total_seconds(value: Duration | None) -> float | None:
-    """Convert a `timedelta` to seconds and return anything else unchanged.
+def total_seconds(value: None, setting: str = ..., *, error: ErrorType = ...) -> None: ...
+def total_seconds(value: Duration | None, setting: str = "the value", *, error: ErrorType = BadPolicy) -> float | None:
+    """Convert a `timedelta` or text to seconds, and return anything else unchanged.
 
     For callers that check the range themselves, and for timeouts, where a negative value means "do not wait".
+
+    Raises:
+        BadPolicy: `value` is text, but not a duration. `error` selects another exception class.
     """
-    return value.total_seconds() if isinstance(value, timedelta) else value
+    if isinstance(value, str):
+        return parse_duration(value, setting, error=error)
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    return value
 
 
 def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> float:
@@ -104,7 +111,7 @@ def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> 
     except ValueError:
         seconds = math.nan
     if math.isnan(seconds) or not number.isascii() or number[-1].isspace():
-        raise error(f"{setting} must be a duration such as 90, 90s, 5m, 12h or 1d, not {text!r}")
+        raise error(f"{setting} must be a duration such as 90, 90s, 5m, 12h or 1d, not {quoted(text)}")
     return seconds
 
 

@@ -40,9 +40,9 @@ class LeasePolicy:
         *,
         fast_failover: bool = False,
     ) -> None:
-        object.__setattr__(self, "ttl", total_seconds(ttl))
+        object.__setattr__(self, "ttl", total_seconds(ttl, "lease_ttl"))
         object.__setattr__(self, "drift", drift)
-        object.__setattr__(self, "poll_every", total_seconds(poll_every))
+        object.__setattr__(self, "poll_every", total_seconds(poll_every, "poll_every"))
         object.__setattr__(self, "fast_failover", fast_failover)
         self.__post_init__()
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Self, TypeVar, overload
 
 from discovery._compat.arguments import positional_duration
+from discovery.errors import BadTime
 from discovery.registry.finder import Finder
 from discovery.registry.lending.borrowing import Borrowing
 from discovery.registry.lending.rules import DEFAULT_TTL_SECONDS
@@ -191,7 +192,7 @@ class ServiceConsumer:
         if old:
             timeout = positional_duration("timeout", *old)
         wanted = ServiceQuery.parse(url)
-        length = total_seconds(ttl)
+        length = total_seconds(ttl, "ttl", error=BadTime)
 
         def acquire(wakeup: Wakeup) -> Grant:
             name = holder or f"{socket.gethostname()}:{os.getpid()}"

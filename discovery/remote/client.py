@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from discovery._compat import RENAMED
-from discovery.errors import BadMessage, CallTimeout, CannotTravel, ConnectionLost, RequestCanceled
+from discovery.errors import BadMessage, BadTime, CallTimeout, CannotTravel, ConnectionLost, RequestCanceled
 from discovery.remote import objects
 from discovery.remote.address import Address
 from discovery.remote.auth import KeySetting, configured_key
@@ -68,10 +68,10 @@ class Client:
         lost: Callable[[Address], object] = lambda address: None,
     ) -> None:
         context = tls.for_client() if tls else None
-        self.timeout, self._server, self._on_lost = total_seconds(timeout), server, lost
+        self.timeout, self._server, self._on_lost = total_seconds(timeout, "timeout", error=BadTime), server, lost
         self._pool = ConnectionPool(
             context=context,
-            connect_timeout=total_seconds(connect_timeout),
+            connect_timeout=total_seconds(connect_timeout, "connect_timeout", error=BadTime),
             max_message=max_message,
             lost=lost,
             key=configured_key(shared_key),
@@ -133,7 +133,7 @@ class Client:
         Raises:
             ConnectionLost: the server is unreachable or rejected the connection.
         """
-        connection = self._pool.acquire(address, total_seconds(within))
+        connection = self._pool.acquire(address, total_seconds(within, "within", error=BadTime))
         forwarded = connection.forwarded
         self._pool.release(address, connection)
         return forwarded
@@ -192,7 +192,7 @@ class Client:
         """
         if self._server is None:
             raise CannotTravel(f"Cannot pass {target!r} by reference: this client has no server. Use Client(server=…)")
-        return self._server().lend(target, total_seconds(keep))
+        return self._server().lend(target, total_seconds(keep, "keep", error=BadTime))
 
     def resolve(self, text: str) -> Any:
         """Resolve a received address to the object itself if this process serves it, or else to a proxy."""
@@ -218,7 +218,7 @@ class Call:
         within: Duration | None = None,
     ) -> None:
         self._client, self._address = client, address
-        self._within = total_seconds(within) if within else client.timeout
+        self._within = total_seconds(within, "within", error=BadTime) if within else client.timeout
         self.held = self._cancelled = self._sent = self._done = False
         self._value: Any = None
         self._lock = threading.Lock()  # keeps `cancel` from aborting a connection that another call has reused
@@ -330,7 +330,7 @@ class RemoteStream:
             if not self._requested:
                 self._connection.send(Kind.NEXT)
                 self._requested = True
-            kind, body = self._connection.receive(total_seconds(timeout))
+            kind, body = self._connection.receive(total_seconds(timeout, "timeout", error=BadTime))
             batch = self._client._codec.loads(body)
             if kind is Kind.BATCH and type(batch) is not list:
                 raise BadMessage("Received a batch that is not a list")

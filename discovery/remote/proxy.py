@@ -150,7 +150,7 @@ def within(proxy: P, seconds: Duration) -> P:
 
 def validate_timeout(seconds: Duration) -> float:
     """Convert a call timeout to seconds. Raises `BadTime` unless it is positive."""
-    seconds = total_seconds(seconds)
+    seconds = total_seconds(seconds, "the call timeout", error=BadTime)
     if not seconds > 0:
         raise BadTime(f"Invalid call timeout {seconds!r}. Expected more than 0 seconds")
     return seconds

@@ -9,7 +9,7 @@ from typing import overload
 
 from discovery.addresses import configured_interfaces
 from discovery.beacon import Beacon, Change, Sighting
-from discovery.errors import BadAddress, MulticastUnavailable, RingNotFound
+from discovery.errors import BadAddress, BadTime, MulticastUnavailable, RingNotFound
 from discovery.remote.address import Address
 from discovery.remote.client import Client
 from discovery.remote.defaults import default_client
@@ -123,7 +123,7 @@ class RingFinger:
         Raises:
             RingNotFound: no ring responded in time. The message lists the hosts and their errors.
         """
-        timeout = total_seconds(timeout)
+        timeout = total_seconds(timeout, "timeout", error=BadTime)
         reasons: list[str] = []
         with contextlib.closing(self._search(timeout, reasons, stop)) as found:
             for ring in found:
@@ -140,7 +140,7 @@ class RingFinger:
         because mDNS responses can take that long.
         """
         seen = set()
-        for ring in self._search(total_seconds(timeout), []):
+        for ring in self._search(total_seconds(timeout, "timeout", error=BadTime), []):
             if ring.identity not in seen:
                 seen.add(ring.identity)
                 yield ring

@@ -12,7 +12,7 @@ from math import inf
 from typing import Any
 
 from discovery.addresses import source_address_for
-from discovery.errors import BadMessage, RequestCanceled, RequestExpired
+from discovery.errors import BadMessage, BadTime, RequestCanceled, RequestExpired
 from discovery.remote import objects
 from discovery.remote.address import Address
 from discovery.remote.proxy import Proxy, address_of
@@ -68,7 +68,8 @@ class Registration:
         name = name or (service if isinstance(service, type) else type(service)).__name__
         self.tuple: ServiceTuple = ("name", name, service, description or f"{socket.gethostname()}_{os.getpid()}")
         self._finger = finger or RingFinger()
-        self._period, self._retry = total_seconds(period), total_seconds(retry)
+        self._period = total_seconds(period, "period", error=BadTime)
+        self._retry = total_seconds(retry, "retry", error=BadTime)
         self._registered, self._stopped = threading.Event(), Stop()
         self._membership: tuple[RemoteSpace, RemoteEntry, RemoteEvents] | None = None
         self._registered_address: Address | None = None
@@ -83,7 +84,7 @@ class Registration:
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Wait up to `timeout` seconds until the service is registered. Return whether it is."""
-        return self._registered.wait(total_seconds(timeout))
+        return self._registered.wait(total_seconds(timeout, "timeout", error=BadTime))
 
     def close(self) -> None:
         """Remove the service from the ring, and stop."""

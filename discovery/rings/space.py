@@ -5,7 +5,15 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any
 
-from discovery.errors import BadMessage, BadTemplate, CannotTravel, ConnectionLost, RequestCanceled, RequestExpired
+from discovery.errors import (
+    BadMessage,
+    BadTemplate,
+    BadTime,
+    CannotTravel,
+    ConnectionLost,
+    RequestCanceled,
+    RequestExpired,
+)
 from discovery.remote.address import Address
 from discovery.remote.client import RESPONSE_GRACE_SECONDS, Call, Client, RemoteStream
 from discovery.remote.objects import by_reference
@@ -46,7 +54,7 @@ class RemoteSpace:
     def write_all(self, tuples: Iterable[Fields], expires: Duration | None = None) -> "list[RemoteEntry]":
         """Write tuples in order, in one message. If any is invalid, none is written."""
         frozen = [plain(freeze(fields)) for fields in tuples]
-        numbers = self._call("write_all", frozen, total_seconds(expires))
+        numbers = self._call("write_all", frozen, total_seconds(expires, "expires", error=BadTime))
         return [RemoteEntry(self, number, fields) for number, fields in zip(numbers, frozen, strict=True)]
 
     def read(self, template: Fields, timeout: Duration | None = None) -> Any:
@@ -119,7 +127,7 @@ class RemoteSpace:
         The server buffers up to `limit` events (at most 10,000) and then drops the oldest. The next event's `missed`
         counts the dropped ones.
         """
-        arguments = [kind, _remote_template(template), total_seconds(expires), limit]
+        arguments = [kind, _remote_template(template), total_seconds(expires, "expires", error=BadTime), limit]
         return RemoteEvents(self._client.stream(self.address, "notify", arguments))
 
     def reading(self, template: Fields, timeout: Duration | None = None) -> "RemoteRequest":
@@ -156,15 +164,15 @@ class RemoteSpace:
         return self._client.call(self.address, method, args)
 
     def _request(self, method: str, template: Fields, timeout: Duration | None) -> "RemoteRequest":
-        timeout = total_seconds(timeout)
+        timeout = total_seconds(timeout, "timeout", error=BadTime)
         within = None if timeout is None or type(timeout) not in (int, float) else timeout + RESPONSE_GRACE_SECONDS
         return RemoteRequest(
             Call(self._client, self.address, method, [_remote_template(template), timeout], within=within)
         )
 
     def _remote_expiry(self, expires: Expiry) -> Any:
-        if expires is None or isinstance(expires, int | float | timedelta):
-            return total_seconds(expires)
+        if expires is None or isinstance(expires, int | float | timedelta | str):
+            return total_seconds(expires, "expires", error=BadTime)
         if not hasattr(type(expires), "renew"):
             return expires  # either a proxy that the server can call, or an invalid value that it rejects
         return _LentRenewer(expires, self._client)
@@ -282,7 +290,7 @@ class RemoteEvents:
         if self.closed:
             raise RequestCanceled("The stream is closed")
         if not self._events:
-            timeout = total_seconds(timeout)
+            timeout = total_seconds(timeout, "timeout", error=BadTime)
             try:
                 batch = self._stream.next_batch(timeout)
             except TimeoutError:

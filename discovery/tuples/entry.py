@@ -109,7 +109,7 @@ def seconds_or_forever(value: Any) -> float:
     """
     if value is None:
         return inf
-    value = total_seconds(value)
+    value = total_seconds(value, "timeout or expires", error=BadTime)
     if not is_number(value) or value < 0:
         raise BadTime(f"Invalid duration {value!r}. Expected 0 or more seconds, a timedelta, or None for no limit")
     return float(value)

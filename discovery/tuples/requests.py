@@ -12,7 +12,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Protocol
 
-from discovery.errors import RequestCanceled
+from discovery.errors import BadTime, RequestCanceled
 from discovery.tuples.state import Batch, EventListener, RequestState, TupleEvent, TupleEventKind, Waiter
 from discovery.tuples.stream import BoundedStream
 from discovery.tuples.template import Template, thaw
@@ -93,7 +93,8 @@ class Request(Waiter, Holding):
 
         A request that is still pending stays active.
         """
-        return self.answered is None or self._space._wait(self.answered, total_seconds(seconds))
+        timeout = total_seconds(seconds, "seconds", error=BadTime)
+        return self.answered is None or self._space._wait(self.answered, timeout)
 
     def result(self) -> Any:
         """Wait for the tuple and return it. Raises `RequestExpired`, `RequestCanceled` or `BadTemplate`."""

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any, Generic, Protocol, Self, TypeVar
 
-from discovery.errors import RequestCanceled, RequestExpired
+from discovery.errors import BadTime, RequestCanceled, RequestExpired
 from election.durations import Duration, total_seconds
 
 
@@ -46,7 +46,7 @@ class BoundedStream(Generic[E]):
             RequestExpired: no event came in time.
             RequestCanceled: the stream has ended, and you have fetched all events.
         """
-        timeout = total_seconds(timeout)
+        timeout = total_seconds(timeout, "timeout", error=BadTime)
         with self._ready:
             if not self._ready.wait_for(lambda: self._events or self.closed, timeout):
                 raise RequestExpired(f"No event arrived in {timeout} s from {self!r}")

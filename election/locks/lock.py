@@ -108,7 +108,7 @@ class Lock:
         acquisition = Acquisition(
             register, self.name, self._leases, self._policy, self._candidate_class, self._seen, plan, waiting
         )
-        return acquisition.run(total_seconds(timeout))
+        return acquisition.run(total_seconds(timeout, "timeout"))
 
     def __enter__(self) -> LeaseTerm:
         term = self.acquire()

@@ -36,7 +36,7 @@ class FakeClock:
 
     def advance(self, seconds: Duration) -> None:
         """Move the clock forward by `seconds`."""
-        self._now += max(0.0, total_seconds(seconds))
+        self._now += max(0.0, total_seconds(seconds, "seconds"))
         if self._on_advance:
             self._on_advance(self._now)
 
@@ -48,7 +48,7 @@ class FakeClock:
 
     def skewed(self, rate: float = 1.0, offset: Duration = 0.0) -> Clock:
         """Return a view of this clock that runs `rate` times as fast and is `offset` seconds ahead."""
-        return _Skewed(self, rate, total_seconds(offset))
+        return _Skewed(self, rate, total_seconds(offset, "offset"))
 
 
 class _Skewed:
@@ -87,7 +87,7 @@ class FaultyStore:
         self._changed: collections.deque[str] = collections.deque()
         self.cells: dict[str, Cell] = {}
         self._clock = clock
-        self._started_at = clock.now() - total_seconds(age)
+        self._started_at = clock.now() - total_seconds(age, "age")
         self._lossy = False
         self._epoch = 1
         self._versions = itertools.count(1)

@@ -9,6 +9,9 @@ from collections.abc import Container, Iterator
 from datetime import timedelta
 from types import CodeType
 
+from election.durations import YEAR_SECONDS, to_seconds
+from election.errors import BadPolicy
+
 SCHEDULE_OPTIONS = ("timezone", "catch_up", "deadline", "jitter")
 """Settings that have no meaning without a schedule."""
 
@@ -41,8 +44,7 @@ def is_application_attribute(worker: object, name: str) -> bool:
     """Return whether the non-default attribute `name` belongs to the application rather than being the setting."""
     value = getattr(worker, name)
     if name == "time_limit":
-        is_duration = isinstance(value, int | float | timedelta) and not isinstance(value, bool)
-        return not is_duration or _uses_attribute(type(worker), name)
+        return not is_time_limit(value) or _uses_attribute(type(worker), name)
     if not _predates_schedules(worker):
         return False
     if name in SCHEDULE_OPTIONS:
@@ -50,6 +52,17 @@ def is_application_attribute(worker: object, name: str) -> bool:
     if name == "schedule" and (isinstance(value, timedelta) or _contains_cron(value)):
         return not isinstance(value, str) and _uses_attribute(type(worker), name)
     return not isinstance(value, str)
+
+
+def is_time_limit(value: object) -> bool:
+    """Return whether a `time_limit` attribute holds a duration. Text counts only if it is a valid limit."""
+    if not isinstance(value, str):
+        return isinstance(value, int | float | timedelta) and not isinstance(value, bool)
+    try:
+        to_seconds(value, "time_limit", positive=True, maximum=YEAR_SECONDS)
+    except BadPolicy:
+        return False
+    return True
 
 
 def may_be_application_name(worker: object, setting: str, value: object) -> bool:

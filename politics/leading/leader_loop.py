@@ -93,12 +93,12 @@ class LeaderLoop(LeaseRun):
         **options: Unpack[Options],
     ) -> None:
         check_options(options)
-        grace = total_seconds(grace)
+        grace = total_seconds(grace, "grace")
         check_number(grace, "grace", maximum=threading.TIMEOUT_MAX)
         super().__init__(check_name(name), grace, SystemClock())
         self.policy = LeasePolicy(ttl=options.pop("lease_ttl", 10.0), fast_failover=options.pop("fast_failover", False))
         self._govern, self._planner, self._ended, self._options = govern, plan, ended, options
-        self._failures, self._limit = 0, check_time_limit(total_seconds(time_limit))
+        self._failures, self._limit = 0, check_time_limit(time_limit)
         self.store = ""
         """The store's URL without its password, set after `begin`. Empty for a `Register` that has no URL."""
 

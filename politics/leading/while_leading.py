@@ -70,7 +70,7 @@ class WhileLeading:
     ) -> None:
         check_plain_callables(repr(name), [("start", start), ("stop", stop)])
         self._name, self._start_service, self._stop_service, self._options = name, start, stop, options
-        self._grace, self._limit = total_seconds(grace), total_seconds(time_limit)
+        self._grace, self._limit = total_seconds(grace, "grace"), total_seconds(time_limit, "time_limit")
         self._leader_loop = self._new_leader_loop()
 
     def _new_leader_loop(self) -> LeaderLoop:

@@ -7,15 +7,14 @@ import inspect
 import logging
 import sys
 from collections.abc import Callable, Container, Iterable, Sequence
-from datetime import timedelta
 from operator import attrgetter
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from election import BadPolicy
-from election.durations import YEAR_SECONDS, to_seconds
+from election.durations import YEAR_SECONDS, to_seconds, total_seconds
 from election.runtime.greenlets import in_event_loop
-from politics._compat.subclasses import is_application_attribute, may_be_application_name
+from politics._compat.subclasses import is_application_attribute, is_time_limit, may_be_application_name
 from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
 from politics.runtime.stack import package_of
 
@@ -183,16 +182,16 @@ def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], w
             raise BadPolicy(f"{name} of {owner} is an async function, but is never awaited. Use `def`")
 
 
-def as_seconds(value: T | timedelta, setting: str) -> T | float:
-    """Convert a `timedelta` to seconds. Other values pass through to the caller's own range check."""
-    return to_seconds(value, setting) if isinstance(value, timedelta) else value
+def as_seconds(value: Any, setting: str) -> Any:
+    """Convert a duration to seconds. The caller checks the range."""
+    return total_seconds(value, setting)
 
 
 def check_duration(setting: str, value: Any) -> float:
     """Return a duration in seconds. Raises `BadPolicy` unless it is positive and at most a year."""
     seconds: float | None = to_seconds(value, setting, positive=True, maximum=YEAR_SECONDS)
     if seconds is None:
-        raise BadPolicy(f"{setting} must be a number of seconds or a timedelta, not None")
+        raise BadPolicy(f"{setting} must be a duration, not None")
     return seconds
 
 
@@ -215,7 +214,9 @@ def time_limit_of(worker: object, given: Container[str]) -> float | None:
     if value is None or "time_limit" in given:
         return check_time_limit(value)
     if is_application_attribute(worker, "time_limit"):
-        reason = "it is not a duration, or the class's own methods use it. Pass time_limit= to the constructor"
+        reason = "it is not a duration such as 300 or '5m'"
+        if is_time_limit(value):
+            reason = "the class's own methods use it. Pass time_limit= to the constructor"
         warn_ignored(worker, "time_limit", reason)
         return None
     return check_time_limit(value)

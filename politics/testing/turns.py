@@ -162,7 +162,7 @@ class WorkerClock(FakeClock):
 
     def wait(self, event: threading.Event, seconds: Duration) -> bool:
         """Advance the clock until `event` is set, for at most `seconds`. Return whether it is set."""
-        seconds = total_seconds(seconds)
+        seconds = total_seconds(seconds, "seconds")
         current, until = threading.current_thread(), self.now() + max(MIN_WAIT_SECONDS, seconds)
         if current is self._test_thread:
             while not event.is_set() and (thread := self._advance_to_next_thread(until)):

@@ -51,5 +51,5 @@ with WhileLeading("files", lambda: 1, print, grace=3, store="memory://") as runn
     assert_type(running.leads, bool)
 with Shared("words", set[str], grace=3, store="memory://") as words:
     words.add("politics")
-Shared("words", lease_ttl="1")  # type: ignore[arg-type]
+Shared("words", lease_ttl=[1])  # type: ignore[arg-type]
 run_while_leading("files", print, print, stor="memory://")  # type: ignore[call-arg]

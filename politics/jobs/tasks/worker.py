@@ -92,7 +92,7 @@ class JobWorker(Daemon):
         if not jobs.tasks:
             raise BadJob("There are no tasks. Decorate a function with @jobs.task, and import its module")
         warn_of_class_settings(self, {"queues": queues, "concurrency": concurrency, "grace": grace, "alone": alone})
-        self.jobs, self.concurrency, self.grace = jobs, concurrency, total_seconds(grace)
+        self.jobs, self.concurrency, self.grace = jobs, concurrency, total_seconds(grace, "grace", error=BadJob)
         self.alone, self.on_end = alone, on_end
         self.queues = tuple(queues or dict.fromkeys(task.options.queue for task in jobs.tasks.values()))
         for name, task in jobs.tasks.items():

@@ -11,13 +11,17 @@ import re
 import zoneinfo
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, tzinfo
-from typing import Protocol, cast
+from typing import Protocol, TypeAlias, cast
 
 from cronsim import CronSim, CronSimError
 
 from election.durations import Duration, total_seconds
 from election.errors import BadPolicy
+from election.validation import quoted
 from politics.worker.cron.pitfalls import find_pitfalls, find_zone_pitfalls
+
+Zone: TypeAlias = str | tzinfo
+"""An IANA name such as "Europe/Berlin", a `ZoneInfo`, or `datetime.UTC`."""
 
 YEAR_9999_MS = 253_370_764_800_000
 """9999-01-01. Every tick is earlier, so it can be converted to a `datetime`."""
@@ -79,7 +83,7 @@ class Cron:
 
     Args:
         expression: five fields, six with seconds first, or one of `NICKNAMES`.
-        timezone: an IANA name such as "Europe/Berlin".
+        timezone: see `Zone`.
 
     Raises:
         BadPolicy: an argument is invalid, or the expression never fires.
@@ -87,7 +91,8 @@ class Cron:
 
     at_start = False
 
-    def __init__(self, expression: str, timezone: str = "UTC") -> None:
+    def __init__(self, expression: str, timezone: Zone = "UTC") -> None:
+        timezone = zone_name(timezone)
         self.zone: tzinfo = find_zone(timezone)
         self._fields = NICKNAMES.get(expression.strip().lower(), expression) if isinstance(expression, str) else ""
         self._text = f"{expression!r} in {timezone}"
@@ -96,7 +101,7 @@ class Cron:
         except CronSimError as exc:
             if schedule := _before_command(self._fields):  # the command is not quoted: it may contain a password
                 raise BadPolicy(f"schedule {schedule!r} is followed by a command, as in a crontab. Remove it") from exc
-            raise BadPolicy(f"schedule {expression!r} {_describe_error(self._fields, exc)}") from exc
+            raise BadPolicy(f"schedule {quoted(expression)} {_describe_error(self._fields, exc)}") from exc
         try:
             next(CronSim(self._fields, _SOME_DAY))
         except StopIteration as exc:
@@ -127,16 +132,18 @@ class CronList:
         BadPolicy: an argument is invalid, or there is no recurring expression.
     """
 
-    def __init__(self, expressions: Sequence[str], timezone: str = "UTC") -> None:
+    def __init__(self, expressions: Sequence[str], timezone: Zone = "UTC") -> None:
         for expression in expressions:
             if not isinstance(expression, str):
-                raise BadPolicy(f"schedule contains {expression!r}. Use only cron expressions, such as '0 3 * * *'")
+                raise BadPolicy(
+                    f"schedule contains {quoted(expression)}. Use only cron expressions, such as '0 3 * * *'"
+                )
         self._crons = [Cron(text, timezone) for text in expressions if text.strip().lower() != AT_START]
         if not self._crons:
             raise BadPolicy(f"schedule {expressions!r} needs a cron expression, such as '0 3 * * *'")
         self.zone, self.at_start = self._crons[0].zone, len(self._crons) < len(expressions)
         self.surprises: Sequence[str] = tuple(dict.fromkeys(text for cron in self._crons for text in cron.surprises))
-        self._text = f"{list(expressions)!r} in {timezone}"
+        self._text = f"{list(expressions)!r} in {zone_name(timezone)}"
 
     def after(self, instant: int) -> Iterator[int]:
         """Yield the instants after this one, in order."""
@@ -147,7 +154,7 @@ class CronList:
         return self._text
 
 
-def cron_schedule(expressions: str | Sequence[str], timezone: str) -> Schedule:
+def cron_schedule(expressions: str | Sequence[str], timezone: Zone) -> Schedule:
     """Return the schedule of one cron expression, or of a list or tuple of them."""
     if isinstance(expressions, list | tuple):
         return CronList(expressions, timezone)
@@ -166,10 +173,10 @@ class Every:
     """
 
     def __init__(self, seconds: Duration, *, at_start: bool = False) -> None:
-        seconds = total_seconds(seconds)
+        seconds = total_seconds(seconds, "the interval")
         right = isinstance(seconds, int | float) and not isinstance(seconds, bool) and 0.1 <= seconds <= 366 * 86400
         if not right:
-            raise BadPolicy(f"An interval must be a number of seconds from 0.1 to a year, not {seconds!r}")
+            raise BadPolicy(f"An interval must be a number of seconds from 0.1 to a year, not {quoted(seconds)}")
         if not isinstance(at_start, bool):
             raise BadPolicy(f"at_start must be True or False, not {at_start!r}")
         self.zone: tzinfo = UTC
@@ -200,6 +207,17 @@ class Prefixed:
         yield from self._then.after(max(instant, self._first))
 
 
+def zone_name(zone: Zone) -> str:
+    """Return the IANA name of a time zone. Raises `BadPolicy` for a `tzinfo` that has none, such as a fixed offset."""
+    if not isinstance(zone, tzinfo):
+        return zone
+    if zone == UTC:
+        return "UTC"
+    if isinstance(zone, zoneinfo.ZoneInfo) and zone.key:
+        return zone.key
+    raise BadPolicy(f"timezone must be a name such as 'Europe/Berlin', a ZoneInfo or datetime.UTC, not {quoted(zone)}")
+
+
 def find_zone(name: str) -> tzinfo:
     """Return the time zone with this name.
 
@@ -216,7 +234,7 @@ def find_zone(name: str) -> tzinfo:
         hint = f": did you mean {suggestion!r}?" if suggestion else ". Use a region and a city, as in 'Europe/Berlin'"
         if not suggestion and "US/Pacific" not in known:  # Debian and Ubuntu package the legacy names separately
             hint += " (for legacy names such as US/Pacific: pip install tzdata)"
-        raise BadPolicy(f"Unknown time zone {name!r}{hint}") from exc
+        raise BadPolicy(f"Unknown time zone {quoted(name)}{hint}") from exc
 
 
 def _suggest_zone(name: str, known: set[str]) -> str | None:

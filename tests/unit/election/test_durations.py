@@ -1,4 +1,4 @@
-"""Durations have one syntax on the command line and in the environment, and accept a `timedelta` in Python."""
+"""Durations have one syntax on the command line, in the environment and in Python, which also takes a `timedelta`."""
 
 import math
 from contextlib import closing
@@ -31,7 +31,7 @@ def test_to_seconds():
     assert to_seconds(math.inf, "ttl", infinite=True) == math.inf
 
 
-@pytest.mark.parametrize("value", [True, "5", (5,), math.nan, math.inf, -1, 0, timedelta(seconds=-1)])
+@pytest.mark.parametrize("value", [True, "soon", "-5m", "inf", (5,), math.nan, math.inf, -1, 0, timedelta(seconds=-1)])
 def test_conversion_error_names_the_setting(value):
     with pytest.raises(LookupError, match="ttl"):
         to_seconds(value, "ttl", positive=True, error=LookupError)

@@ -339,18 +339,19 @@ def test_application_attribute_named_time_limit_is_ignored_with_a_warning(
     def own(self: Any) -> object:
         return self.time_limit
 
-    for attributes in ({"time_limit": own}, {"time_limit": "5m"}, {"time_limit": 5, "fetch": own}):
+    for attributes in ({"time_limit": own}, {"time_limit": "soon"}, {"time_limit": 5, "fetch": own}):
         with logs_warning(caplog, "Own.time_limit is ignored"):
             assert make_class(base, **attributes)(store="memory://own")._effective_time_limit is None
     with logs_warning(caplog, "did you mean time_limit?"):
         make_class(base, time_limits=[5])(store="memory://own")
     caplog.clear()
     assert make_class(base, time_limit=5)(store="memory://own")._effective_time_limit == 5
+    assert make_class(base, time_limit="5m")(store="memory://own")._effective_time_limit == 300
     assert make_class(base, fetch=own)(store="memory://own", time_limit=6)._effective_time_limit == 6
     assert not caplog.records
 
 
-@pytest.mark.parametrize("value", [0, -1, True, "5", math.nan])
+@pytest.mark.parametrize("value", [0, -1, True, "5 minutes", math.nan])
 def test_invalid_time_limit_is_rejected(value: Any) -> None:
     with pytest.raises(BadPolicy, match="time_limit must be"):
         make_class(TokenWorker)(store="memory://own", time_limit=value)

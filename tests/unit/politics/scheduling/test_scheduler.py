@@ -66,7 +66,7 @@ jobs = Scheduler("shop", store="memory://unit")
         (lambda: jobs.cron(nothing), "@jobs.cron('0 3 * * *')"),
         (lambda: jobs.every(nothing), "@jobs.every(60)"),
         (lambda: jobs.every(0), "interval must be"),
-        (lambda: jobs.every("60"), "interval must be"),
+        (lambda: jobs.every("hour"), "interval must be"),
         (lambda: jobs.every(60, catch_up="none"), "catch_up must be 'latest', 'all' or 'skip', not 'none'"),
         (lambda: jobs.every(60, deadline=0), "deadline must be"),
         (lambda: jobs.every(60, jitter=-1), "jitter must be"),

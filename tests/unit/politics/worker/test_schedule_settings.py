@@ -35,13 +35,13 @@ OPTIONS: dict[str, Any] = {"group": "bills", "store": "memory://bills", "announc
             "deadline must be",
         ),
         ({"schedule": "@daily", "deadline": 0}, "deadline must be"),
-        ({"schedule": "@daily", "deadline": "1h"}, "deadline must be"),
+        ({"schedule": "@daily", "deadline": "1 hour"}, "deadline must be"),
         ({"schedule": "@daily", "jitter": -5}, "jitter must be"),
         (
             {"schedule": "@daily", "jitter": True},
             "jitter must be",
         ),
-        ({"schedule": "@daily", "jitter": "5"}, "jitter must be"),
+        ({"schedule": "@daily", "jitter": "some"}, "jitter must be"),
         (
             {"schedule": "@daily", "iteration_length": 30},
             "has both schedule='@daily' and iteration_length=30",
