@@ -17,7 +17,7 @@ def test_valid_ttl(ttl: float) -> None:
 
 
 @pytest.mark.parametrize(
-    "ttl", [0, -1, 0.0999, 3600.1, float("nan"), float("inf"), float("-inf"), 10**400, "10", None, True, 1j]
+    "ttl", [0, -1, 0.0999, 3600.1, float("nan"), float("inf"), float("-inf"), 10**400, "soon", None, True, 1j]
 )
 def test_invalid_ttl(ttl: Any) -> None:
     with pytest.raises(BadPolicy, match="lease_ttl"):

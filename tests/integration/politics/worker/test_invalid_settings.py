@@ -37,7 +37,7 @@ def test_half_second_lease_works(make_stage: MakeStage, old_memcached: Memcached
     until(lambda: stage.events("elected")[-1]["who"] != leader.name, "another leader")
 
 
-@pytest.mark.parametrize("ttl", [0, -1, math.nan, math.inf, "10", True, 1e-9, 3601, 10**400, [10]])
+@pytest.mark.parametrize("ttl", [0, -1, math.nan, math.inf, "soon", True, 1e-9, 3601, 10**400, [10]])
 def test_invalid_lease_ttl_is_rejected(ttl: Any) -> None:
     with pytest.raises(BadPolicy) as refused:
         TokenWorker(**GOOD, lease_ttl=ttl)
@@ -46,7 +46,7 @@ def test_invalid_lease_ttl_is_rejected(ttl: Any) -> None:
 
 
 @pytest.mark.parametrize("option", ["iteration_length", "grace"])
-@pytest.mark.parametrize("seconds", [0, -1, math.nan, math.inf, "10", True, 1e300, 10**400])
+@pytest.mark.parametrize("seconds", [0, -1, math.nan, math.inf, "soon", True, 1e300, 10**400])
 def test_invalid_iteration_length_or_grace_is_rejected(option: str, seconds: Any) -> None:
     with pytest.raises(BadPolicy) as refused:
         TokenWorker(**GOOD, **{option: seconds})

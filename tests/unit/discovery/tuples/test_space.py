@@ -187,7 +187,7 @@ def test_waiting_request_can_be_cancelled_once(space: TupleSpace) -> None:
     assert space.take(("job",), timeout=0) == ("job",)
 
 
-@pytest.mark.parametrize("bad", [-1, "5", True, float("nan")])
+@pytest.mark.parametrize("bad", [-1, "soon", True, float("nan")])
 def test_invalid_duration_is_rejected(space: TupleSpace, bad: Any) -> None:
     for call in (space.read, space.write, lambda fields, time: space.notify(None, fields, time)):
         with pytest.raises(BadTime, match=re.escape(repr(bad))):

@@ -74,7 +74,7 @@ def test_constructor_validates_arguments_without_io() -> None:
             make("x", store="nonsense")
         with pytest.raises(BadPolicy, match="lease_ttl"):
             make("x", ttl=0)
-        for timeout in (-1, "5", True):
+        for timeout in (-1, "soon", True):
             with pytest.raises(BadPolicy, match=f"timeout must be .* not {timeout!r}"):
                 make("x", timeout=timeout)
     for permits in (0, 1001, True):

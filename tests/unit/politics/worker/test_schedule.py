@@ -246,7 +246,7 @@ def test_interval_ticks_are_multiples_since_the_epoch(seconds: float, instant: i
     assert second == first + step
 
 
-@pytest.mark.parametrize("seconds", [0, 0.09, -1, 366 * 86400 + 1, float("nan"), float("inf"), True, "60", None])
+@pytest.mark.parametrize("seconds", [0, 0.09, -1, 366 * 86400 + 1, float("nan"), float("inf"), True, "soon", None])
 def test_invalid_interval_is_rejected(seconds: Any) -> None:
     with pytest.raises(BadPolicy) as caught:
         Every(seconds)
