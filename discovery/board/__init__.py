@@ -76,6 +76,7 @@ class BoardParticipant:
         closes: close `store` after the participant has left.
         haste: publish and receive changes immediately. If False, publish within two heartbeats and read all sheets
             only on `Board.settle`, so that hundreds of processes starting together do not delay lease traffic.
+        logs_outages: the participant logs a store outage itself, so the board need not.
     """
 
     kind: str
@@ -84,6 +85,7 @@ class BoardParticipant:
     heard: _Callback
     closes: bool = False
     haste: bool = True
+    logs_outages: bool = False
 
 
 Voice = BoardParticipant  # its earlier name
@@ -204,9 +206,11 @@ class Board:
 
     def _on_failure(self, error: BaseException, attempt: int) -> None:
         self.trouble, self._last_failure = str(error) or type(error).__name__, uptime()
-        if attempt == FAILURES_BEFORE_WARNING and self._notices:  # a read-only caller reports the failure itself
+        is_logged_elsewhere = all(participant.logs_outages for participant in self._participants)
+        is_read_only = not self._notices  # such a caller reports the failure itself
+        if attempt == FAILURES_BEFORE_WARNING and not (is_logged_elsewhere or is_read_only):
             self._warned = True
-            log.warning("discovery is suspended until the store is reachable: %s", error)
+            log.warning("announcements through the store are suspended until it is reachable: %s", error)
         while self._waiting:
             self._waiting.popleft().set()
 

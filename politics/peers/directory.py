@@ -101,6 +101,7 @@ class PeerDirectory:
                 self._on_store_announcement,
                 closes=member.closes,
                 haste=False,
+                logs_outages=True,
             )
             try:
                 board = join(participant, heartbeat())
