@@ -42,7 +42,7 @@ def test_invalid_lease_ttl_is_rejected(ttl: Any) -> None:
     with pytest.raises(BadPolicy) as refused:
         TokenWorker(**GOOD, lease_ttl=ttl)
     assert "lease_ttl must be" in str(refused.value)
-    assert repr(ttl) in str(refused.value)
+    assert repr(ttl)[:40] in str(refused.value)  # a longer value is shortened
 
 
 @pytest.mark.parametrize("option", ["iteration_length", "grace"])
@@ -51,7 +51,7 @@ def test_invalid_iteration_length_or_grace_is_rejected(option: str, seconds: Any
     with pytest.raises(BadPolicy) as refused:
         TokenWorker(**GOOD, **{option: seconds})
     assert f"{option} must be" in str(refused.value)
-    assert repr(seconds) in str(refused.value)
+    assert repr(seconds)[:40] in str(refused.value)  # a longer value is shortened
 
 
 @pytest.mark.parametrize("group", ["", " ", "a\nb", "x" * 81, "ü" * 41, 7])
