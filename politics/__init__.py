@@ -81,7 +81,7 @@ __all__ = [
     "run_while_leading",
 ]
 
-__version__ = "0.4.0"
+__version__ = "0.5.0.dev0"
 
 _HOMES = {
     "BadPolicy": "election",
