@@ -19,6 +19,7 @@ from election.durations import Duration, total_seconds
 from election.errors import BadPolicy, BadRecord, NotElected, StoreUnavailable
 from election.events import Event, EventKind, OnEvent, emit_event
 from election.lease import Lease, LeasePolicy
+from election.observation import Observation
 from election.record import MAX_NUMBER, Record, State, check_name, fence_overflow_error
 from election.register import Register, with_default_methods
 from election.renewer import renew_in_background
@@ -132,6 +133,8 @@ class Candidate:
             leases=[self.name],
         )
         self._reported_fence: int | None = None
+        self._record_error = ""
+        self._empty_since: float | None = None
 
     def _reset_if_forked(self) -> None:
         if self._forked():
@@ -211,9 +214,11 @@ class Candidate:
             if not polled or self.view.record is None or self._register.version(self.name) != self.view.version:
                 record, version = self._cell.read()
                 self._update_view(record, version)
-        except BadRecord:
+        except BadRecord as exc:
+            self._record_error = str(exc)
             self._report_leader(None)
             raise
+        self._record_error = ""
         self.check_mark()
         record = self.view.record
         self._report_leader(record if record is not None and self._has_leader(record) else None)
@@ -230,6 +235,27 @@ class Candidate:
 
     def _update_view(self, record: Record | None, version: Any) -> None:
         self.view = self.view.see(record, version, self._clock.now(), self._cell.generation(version))
+        if record is not None:
+            self._empty_since = None
+        elif self._empty_since is None:  # the view restarts its own count at every poll of an empty cell
+            self._empty_since = self.view.since
+
+    def observation(self, term: LeaseTerm | None) -> Observation | None:
+        """Return what this candidate knows about the lease, or None before its first poll. Thread-safe; no I/O.
+
+        Args:
+            term: the term whose job is still running, if any. The candidate does not poll during it.
+        """
+        if term and not term.resigned:
+            return Observation(term.current_record(), stuck=not term.valid)
+        if resigned := self._resigned_record:  # it has not polled since, so the record's age would prove nothing
+            return Observation(resigned[0])
+        if not (self._outage.answered or self._outage.failures):
+            return None
+        view = self.view
+        since = self._empty_since or view.since
+        store_down = self._outage.failures > 0
+        return Observation(view.record, self._clock.now() - since, store_down, self._record_error)
 
     def _report_leader(self, leader: Record | None) -> None:
         """Record a successful read, and emit an event if the leader has changed."""

@@ -99,6 +99,10 @@ class LeaseTerm:
         """The orders (operator commands, such as a pause) as of the last read of the record."""
         return self._record.orders
 
+    def current_record(self) -> Record:
+        """Return the record that a renewal would write now, apart from its sequence number and time. Does no I/O."""
+        return replace(self._record, note=metadata_at(self._metadata, self._clock.now()))
+
     @property
     def valid(self) -> bool:
         """Whether this process provably holds the lease right now. Once false, it stays false."""

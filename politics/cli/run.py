@@ -19,7 +19,8 @@ from politics.cli.importing import import_target
 from politics.cli.logs import LogLevel, configure
 from politics.cli.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
 from politics.cli.options import LogJsonOption
-from politics.monitoring.workers import Runnable, leases_of, store_of, subscribe
+from politics.monitoring.workers import Runnable, leases_of
+from politics.runtime.daemon import store_of, subscribe
 from politics.runtime.validation import trim_traceback
 from politics.worker import process_all
 from politics.worker.attempts import MAX_RETRIES
@@ -198,7 +199,7 @@ def _serve(workers: list[Runnable], host: str, port: int) -> AbstractContextMana
     for worker in workers:
         by_lease.update((name, Metrics(name, families)) for name in leases_of(worker))
         stores |= dict.fromkeys(leases_of(worker), store_of(worker))
-        subscribe(lambda event: by_lease[event.group].see(event), worker)
+        subscribe(worker, lambda event: by_lease[event.group].see(event))
     subject = ", ".join(worker.group for worker in workers)
     return serve_metrics(subject, [*by_lease.values()], host, port, lambda: all(w.running for w in workers), stores)
 

@@ -16,7 +16,8 @@ from election.runtime.forks import ProcessLocal
 from election.runtime.greenlets import join_thread
 from politics.metrics import MetricFamilies, Metrics, PermissionCheck, exposition
 from politics.monitoring.shared_samples import BUSY_TIMEOUT_SECONDS, Samples, SharedSamples, remove_abandoned_files
-from politics.monitoring.workers import Runnable, leases_of, store_of, subscribe
+from politics.monitoring.workers import Runnable, leases_of
+from politics.runtime.daemon import run_of, store_of, subscribe
 from politics.runtime.run import Run
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
@@ -68,7 +69,7 @@ class Monitor:
         self._publishers = ProcessLocal(dict[int, _Publisher])
         """The publisher of each worker's latest run, by the worker's `id`."""
         for worker in workers:
-            subscribe(functools.partial(self._see, worker), worker)
+            subscribe(worker, functools.partial(self._see, worker))
 
     @property
     def ready(self) -> bool:
@@ -121,8 +122,8 @@ class Monitor:
 
     def _publisher_of(self, worker: Runnable) -> "_Publisher | None":
         """Return the publisher of a worker's run, starting it if necessary. None if the worker is not running here."""
-        run, publishers = worker._run, self._publishers.get()
-        if run is None or not run.alive:
+        run, publishers = run_of(worker), self._publishers.get()
+        if run is None:
             return None
         with self._lock.get():
             publisher = publishers.get(id(worker))

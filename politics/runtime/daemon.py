@@ -10,7 +10,9 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar
 
+from election import Event, Register
 from election.clock import Clock, SystemClock
+from election.events import OnEvent, emit_event
 from election.runtime.forks import ProcessLocal
 from election.runtime.overrides import current_fake_machine
 from politics._compat.subclasses import calls_super
@@ -26,7 +28,7 @@ from politics.settings import service_manager
 
 log = logging.getLogger("politics")
 
-NOT_PICKLED = {"_run", "_clock", "_jitter_source", "_candidate", "_settings_in_use"}
+NOT_PICKLED = {"_run", "_clock", "_jitter_source", "_candidate", "_settings_in_use", "_event_listeners"}
 """The attributes of a `Daemon` that belong to one process."""
 
 DUPLICATE_SIGNAL_SECONDS = 1.0
@@ -81,6 +83,7 @@ class Daemon:
     _read_at_start: ClassVar[tuple[str, ...]] = ()
     """Settings that have no effect if they are assigned while the worker runs."""
     _settings_in_use: dict[str, object] | None = None
+    _event_listeners: tuple[OnEvent, ...] = ()
 
     def start(self) -> None:
         """Start the worker in the background and return immediately. `with worker:` starts and stops it.
@@ -148,6 +151,16 @@ class Daemon:
         """Validate the worker and return a new run. `work` is the job passed to `start` or `process`, or None."""
         raise NotImplementedError
 
+    def _lease_register(self) -> Register:
+        """Implement `store_of`."""
+        raise NotImplementedError
+
+    def _deliver_event(self, event: Event) -> object:
+        """Pass an event to the listeners, and then to `on_event`, which the application may replace at any time."""
+        for listener in self._event_listeners:
+            emit_event(listener, event)
+        return self.on_event(event)  # type: ignore[attr-defined]
+
     # Settings that are assigned too late.
 
     if not TYPE_CHECKING:  # type checkers would accept any attribute name
@@ -209,6 +222,25 @@ class Daemon:
 
     def _init_process_state(self) -> None:
         """Create the attributes that are not pickled."""
+
+
+# What monitoring needs from a worker. Methods could collide with the names in an application's subclass.
+
+
+def run_of(worker: Daemon) -> Run | None:
+    """Return the worker's run, or None if the worker is not running in this process."""
+    run = worker._run
+    return run if run and run.alive else None
+
+
+def store_of(worker: Daemon) -> Register:
+    """Return the store that holds a worker's leases. The caller must not close it."""
+    return worker._lease_register()
+
+
+def subscribe(worker: Daemon, listener: OnEvent) -> None:
+    """Call `listener` for each of the worker's events, before its `on_event`. Pickles leave listeners out."""
+    worker._event_listeners = (*worker._event_listeners, listener)
 
 
 def run_in_foreground(workers: Sequence[Daemon], caller: str, work: object = None) -> None:

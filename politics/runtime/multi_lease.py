@@ -5,6 +5,7 @@ import functools
 import logging
 import threading
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import replace
 from typing import Generic, TypeVar
 
 from election import Candidate, LeasePolicy, LeaseTerm, Register, StoreUnavailable
@@ -12,6 +13,7 @@ from election.candidate import Plan
 from election.clock import Clock
 from election.errors import BadRecord
 from election.events import OnEvent
+from election.observation import Observation
 from election.retries import LogThrottle, OutageTracker
 from election.rules import MARK_CHECK_SECONDS
 from election.stores.prefix import adapter_of
@@ -143,8 +145,20 @@ class MultiLeaseRun(Run, Generic[W]):
         ]
         self._store_of = {watch.name: store for store in self._stores for watch in store.watches}
         self._watches = [watch for store in self._stores for watch in store.watches]
+        self._watch_of = {watch.name: watch for watch in self._watches}
         self._ended: collections.deque[Callable[[], None]] = collections.deque()
         """Calls of a watch's `end` or `mark_abandoned`, queued for the polling thread."""
+
+    def observation(self, name: str) -> Observation | None:
+        """See `Run.observation`."""
+        watch = self._watch_of[name]
+        lead = watch.lead
+        seen = watch.candidate.observation(lead)
+        if not lead and self._store_of[name].outage.failures:  # the store has the tracker, not each candidate
+            seen = replace(seen or Observation(None), store_down=True)
+        if watch.abandoned:
+            seen = replace(seen or Observation(None), stuck=True)
+        return seen
 
     def _new_outage_tracker(self, leases: Collection[str]) -> OutageTracker:
         return OutageTracker(

@@ -34,6 +34,7 @@ from election import LeaseTerm, Register
 from election.clock import Clock, SystemClock
 from election.durations import format_duration
 from election.errors import ElectionError
+from election.observation import Observation
 from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
 from election.runtime.greenlets import join_thread
 from election.runtime.loggers import enable_loggers
@@ -152,6 +153,10 @@ class Run:
     def alive(self) -> bool:
         """Whether the run's thread is alive. An abandoned job may outlive it."""
         return self.thread.is_alive() and not self._forked()
+
+    def observation(self, name: str) -> Observation | None:
+        """Return what this run knows about its lease `name`, or None before the first poll. Thread-safe; no I/O."""
+        return None
 
     def is_inside(self) -> bool:
         """Return whether the caller is on one of the run's threads, i.e. in a job or a hook."""

@@ -3,12 +3,14 @@
 import logging
 import random
 from collections.abc import Callable
+from dataclasses import replace
 
 from tenacity import RetryCallState, retry_if_exception_type
 
 from election import Candidate, LeaseTerm, NotElected
 from election.clock import Clock
 from election.errors import BadRecord
+from election.observation import Observation
 from election.retries import LogThrottle, retrying
 from election.rules import View
 from election.term import Note
@@ -77,6 +79,13 @@ class LeaseRun(Run):
     def lead(self) -> LeaseTerm | None:
         """The current term, or None while this run is not the leader."""
         return next(iter(self._supervisor.held), None)
+
+    def observation(self, name: str) -> Observation | None:
+        """See `Run.observation`."""
+        seen = self._candidate.observation(self.lead) if self._candidate else None
+        if seen and self.hangs:
+            return replace(seen, stuck=True)
+        return seen
 
     def ask_to_stop(self, reason: str) -> None:
         """Ask the job to stop, or interrupt the campaign."""

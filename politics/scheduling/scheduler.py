@@ -335,7 +335,7 @@ class Scheduler(Daemon):
         if name not in self._jobs:
             raise BadPolicy(f"Scheduler {self.group!r} has no job {job!r}. Available: {', '.join(self._jobs)}")
         candidate = self._run.candidate_for(name) if self._run and self.running else None
-        return read_leader(open_shared_store(choose_store(self._store, self._servers)), name, candidate, self._clock)
+        return read_leader(self._lease_register(), name, candidate, self._clock)
 
     def on_event(self, event: Event) -> object:
         """Called with every event, from several threads. Return quickly: this may block lease renewal.
@@ -356,6 +356,9 @@ class Scheduler(Daemon):
         """
         run_in_foreground([self], "run()")
 
+    def _lease_register(self) -> Register:
+        return open_shared_store(choose_store(self._store, self._servers))
+
     def _make_run(self, work: None) -> Dispatcher:
         if not self._jobs:
             raise BadPolicy(f"Scheduler {self.group!r} has no jobs. Decorate a function with @jobs.cron(...)")
@@ -372,7 +375,7 @@ class Scheduler(Daemon):
             threads=self.threads,
             grace=check_duration("grace", self.grace),
             clock=self._clock,
-            on_event=lambda event: self.on_event(event),
+            on_event=self._deliver_event,
             rng=self._jitter_source,
             finish_on_stop=self.finish_on_stop,
             priority=self.leader_priority,

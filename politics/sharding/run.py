@@ -76,8 +76,6 @@ class ShardMember(Protocol):
 
     def on_revoked(self, shard: int) -> object: ...
 
-    def on_event(self, event: Event) -> object: ...
-
 
 class ShardWatch(LeaseWatch):
     """This process's state for one shard."""
@@ -150,6 +148,7 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         register: the store of the shard leases.
         clock: the candidates' clock.
         announcer: advertises this member over mDNS, if given.
+        on_event: called with each event.
         rng: returns a random number in [0, 1).
         limit: the time limit of one call of `work` in seconds, or None.
     """
@@ -163,15 +162,12 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         *,
         clock: Clock,
         announcer: Announcer | None,
+        on_event: OnEvent,
         rng: Callable[[], float],
         limit: float | None = None,
     ) -> None:
         group, policy = worker.group, worker.policy
         self.announcer = announcer
-
-        def on_event(event: Event) -> object:
-            return worker.on_event(event)
-
         super().__init__(
             group,
             [ShardWatch(group, shard, register, policy, clock, on_event) for shard in range(worker.shards)],

@@ -141,6 +141,9 @@ class ShardWorker(Member, Daemon):
         `event.group` is the name of the shard's lease.
         """
 
+    def _lease_register(self) -> Register:
+        return self._register
+
     def _make_run(self, work: None) -> ShardRun:
         job = _blocking(check_job(self, ShardWorker, methods=METHODS))
         for setting in sorted(set(TOKEN_WORKER_ONLY).intersection(dir(self))):
@@ -155,6 +158,7 @@ class ShardWorker(Member, Daemon):
             self._register,
             clock=self._clock,
             announcer=announcer,
+            on_event=self._deliver_event,
             rng=self._jitter_source,
             limit=self._effective_time_limit,
         )

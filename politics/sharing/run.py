@@ -100,7 +100,7 @@ class SharedRun(TokenRun):
             self._supervisor,
             retry=retry,
             limit=limit,
-            on_event=lambda event: worker.on_event(event),
+            on_event=self._on_event,
             kinds=BUCKET_EVENT_KINDS,
         )
         name = f"politics-{worker.group}-buckets"
@@ -204,7 +204,7 @@ class SharedRun(TokenRun):
             event = Event(EventKind.BUCKETS_RETURNED, self.group, term.fence, **fields)
             which = f"bucket {buckets[0]}" if len(buckets) == 1 else f"{len(buckets)} buckets starting at {buckets[0]}"
             log_arguments = (self.group, which, term.label, "reassigned" if reassign else "abandoned", reason)
-            log.warning("%s: %s of %s %s: %s", *log_arguments, extra=emit_event(self._bucket_worker.on_event, event))
+            log.warning("%s: %s of %s %s: %s", *log_arguments, extra=emit_event(self._on_event, event))
 
     # Work thread, except for `_connect`, which runs on the session thread.
 

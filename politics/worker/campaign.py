@@ -7,7 +7,7 @@ from typing import Protocol
 from election import Candidate, Event, LeasePolicy, LeaseTerm
 from election.clock import Clock
 from election.durations import Duration, to_seconds
-from election.events import EventKind
+from election.events import EventKind, OnEvent
 from election.record import Record, State
 from election.retries import LogThrottle
 from election.rules import View, is_own_takeover
@@ -52,8 +52,6 @@ class Worker(Protocol):
 
     def on_lost(self, term: Term) -> None: ...
 
-    def on_event(self, event: Event) -> object: ...
-
 
 class Announcer(Protocol):
     """Advertises this worker and discovers its peers. No method blocks or raises."""
@@ -77,6 +75,7 @@ class TokenRun(LeaseRun):
         candidate: campaigns for the group's lease.
         clock: the candidate's clock.
         announcer: advertises the worker, or None.
+        on_event: called with each event.
         rng: returns a random number in [0, 1), for retry jitter.
         history: writes the run history.
         limit: the job's time limit in seconds, or None.
@@ -93,12 +92,14 @@ class TokenRun(LeaseRun):
         *,
         clock: Clock,
         announcer: Announcer | None,
+        on_event: OnEvent,
         rng: Callable[[], float],
         history: HistoryWriter,
         limit: float | None = None,
     ) -> None:
         super().__init__(worker.group, to_seconds(worker.grace, "grace"), clock, rng)
         self.announcer, self.finish_on_stop = announcer, worker.finish_on_stop
+        self._on_event = on_event
         self._preference = Preference(worker.leader_priority, clock)
         self._worker, self._candidate, self._agenda = worker, candidate, agenda
         self._assignment: Assignment | None = None
@@ -115,7 +116,7 @@ class TokenRun(LeaseRun):
             clock,
             self._supervisor,
             retry=read_on_error(worker.on_error),
-            on_event=lambda event: worker.on_event(event),
+            on_event=on_event,
             recorder=self._recorder,
             rng=rng,
             limit=limit,

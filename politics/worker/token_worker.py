@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, ClassVar, Generic, TypeVar, Unpack
 
-from election import Candidate, Event, LeasePolicy
+from election import Candidate, Event, LeasePolicy, Register
 from election.candidate import Leader
 from election.durations import Duration
 from election.stores import address_of
@@ -143,9 +143,10 @@ class GroupWorker(Member, Daemon, Generic[W]):
     # Building a run.
 
     def _init_process_state(self) -> None:
-        self._candidate = Candidate(
-            self._register, self.group, self.policy, on_event=lambda event: self.on_event(event)
-        )
+        self._candidate = Candidate(self._register, self.group, self.policy, on_event=self._deliver_event)
+
+    def _lease_register(self) -> Register:
+        return self._register
 
     @classmethod
     def _library_class(cls) -> type:
@@ -174,6 +175,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
             "candidate": self._candidate,
             "clock": self._clock,
             "announcer": self._make_announcer(self._candidate) if self.announce else None,
+            "on_event": self._deliver_event,
             "rng": self._jitter_source,
             "history": HistoryWriter(self._register),
             "limit": self._effective_time_limit,

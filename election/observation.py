@@ -1,0 +1,24 @@
+"""`Observation`: what a candidate knows about its lease without asking the store."""
+
+from dataclasses import dataclass
+
+from election.record import Record
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """The newest record that a process has read or written.
+
+    Attributes:
+        record: that record, or None if the cell was empty or has never been read.
+        age: for how many seconds the process has seen it unchanged. 0 for a record that it wrote itself.
+        store_down: whether the last poll failed, so that `record` may be out of date.
+        record_error: why the last poll found the cell unreadable, or empty.
+        stuck: whether a job is still running although its term has ended. Until it returns, the process cannot lead.
+    """
+
+    record: Record | None
+    age: float = 0.0
+    store_down: bool = False
+    record_error: str = ""
+    stuck: bool = False
