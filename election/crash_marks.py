@@ -15,6 +15,7 @@ import hashlib
 import logging
 import math
 import os
+import re
 import sys
 
 from election.clock import Clock
@@ -32,7 +33,11 @@ log = logging.getLogger("election")
 
 DEFAULT_DIRECTORY = "/dev/shm"
 BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
+MOUNTS_PATH = "/proc/self/mountinfo"
 MAX_MARK_BYTES = 512
+TRUSTED_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs", "ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "zfs"})
+"""Where a lock lasts as long as its holder. overlayfs maps the underlying file, so a mapping does not keep the lock.
+A network or FUSE file system may drop a live holder's lock."""
 
 
 class Mark:
@@ -50,6 +55,7 @@ class Mark:
         try:
             if self.descriptor > resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2:  # leave the rest to the job
                 raise OSError(errno.EMFILE, "Half of the allowed files are open; raise `ulimit -n`")
+            _check_file_system(self.descriptor)
             self._status = os.fstat(self.descriptor)
             fcntl.flock(self.descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.write(self.descriptor, b"%b\n%f" % (_identity(record, self._status), not_before))
@@ -99,7 +105,9 @@ class CrashMarks:
         try:
             return Mark(self._path, record, not_before, self._clock)
         except OSError as exc:
-            culprit = exc.filename if exc.filename == BOOT_ID_PATH else os.path.dirname(self._path)
+            culprit = os.path.dirname(self._path)
+            if exc.filename in (BOOT_ID_PATH, MOUNTS_PATH):
+                culprit = exc.filename
             _warn_of_no_effect(f"{culprit}: {exc.strerror}")
             return None
 
@@ -122,7 +130,11 @@ class CrashMarks:
                 locked = True
             identity, not_before = os.read(file.fileno(), MAX_MARK_BYTES).split(b"\n")
             matches = record is not None and identity == _identity(record, status)
-            return matches, math.inf if matches and locked else float(not_before)
+            if matches and locked:
+                return True, math.inf
+            if matches:
+                _check_file_system(file.fileno())  # an older release leaves marks on any file system
+            return matches, float(not_before)
         return None
 
 
@@ -144,6 +156,24 @@ def _open_untrusted(path: str, flags: int) -> int:
     """Open a file in a directory where other users can create links and FIFOs."""
     assert sys.platform != "win32"
     return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
+
+
+def _check_file_system(descriptor: int) -> None:
+    """Raise `OSError` unless the open file is on one of the `TRUSTED_FILE_SYSTEMS`."""
+    kind = _file_system(descriptor)
+    if kind not in TRUSTED_FILE_SYSTEMS:
+        problem = f"its file system ({kind}) may unlock a live leader's file. Set RUNTIME_DIRECTORY to a tmpfs"
+        raise OSError(errno.ENOTSUP, problem)
+
+
+def _file_system(descriptor: int) -> str:
+    """Return the type of an open file's file system, or "unknown". The formats are described in proc(5)."""
+    with open(MOUNTS_PATH, "rb") as mounts, open(f"/proc/self/fdinfo/{descriptor}", "rb") as details:
+        mount_id = re.search(rb"^mnt_id:\s*(\d+)", details.read(), re.M)
+        for line in mounts:
+            if mount_id and line.startswith(mount_id[1] + b" "):
+                return line.partition(b" - ")[2].partition(b" ")[0].decode(errors="replace")
+    return "unknown"
 
 
 def _identity(record: Record, status: os.stat_result) -> bytes:

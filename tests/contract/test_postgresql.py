@@ -16,6 +16,7 @@ import pytest
 from election import Register, StoreUnavailable, open_register
 from election.register import Cell, Swap
 from election.stores.postgresql import notifications
+from election.stores.postgresql.register import _GENERATION
 from tests.contract.conftest import read_error, wait_for_cell
 from tests.contract.test_register import TIMES, increment, total
 from tests.support import warm
@@ -291,6 +292,9 @@ def test_standby_is_skipped_and_promotion_starts_a_new_generation(postgresql: Po
         assert not error.permanent
         hosts = f"127.0.0.1:{standby.port},127.0.0.1:{postgresql.port}"
         assert opened(f"postgresql://postgres@{hosts}/postgres?timeout=10").version(name) == old
+        # A pooler can route a validated session to the standby, whose promotion must then restart every wait.
+        query = f"SELECT {_GENERATION} FROM politics_cells LIMIT 1"
+        ((before_promotion,),) = standby.sql(query)
         warm.run(
             [program("pg_ctl"), "promote", "-D", str(folder)], check=True, capture_output=True, cwd="/",
             timeout=DEADLINE, **as_postgres(),
@@ -298,7 +302,8 @@ def test_standby_is_skipped_and_promotion_starts_a_new_generation(postgresql: Po
         cell = wait_for_cell(alone, name)
         assert cell is not None
         assert cell.data == b"replicated"
-        assert alone.generation(cell.version) != primary.generation(old)
+        assert alone.generation(cell.version) not in (primary.generation(old), before_promotion)
+        assert standby.sql(query) == [(alone.generation(cell.version),)]
         assert alone.swap(name, b"late", old) is None
 
 

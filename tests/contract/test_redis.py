@@ -277,7 +277,7 @@ PERMISSIONS = (
 
 
 def test_documented_acl_suffices_and_nothing_is_written_without_publish(server: RedisServer) -> None:
-    assert PERMISSIONS in " ".join(Path(ROOT, "docs/stores.md").read_text().split())
+    assert PERMISSIONS in " ".join(Path(ROOT, "docs/store-operations.md").read_text().split())
     server.client.execute_command("ACL", "SETUSER", "app", "on", ">hidden word", *PERMISSIONS.split())
     with client(f"redis://app:hidden%20word@127.0.0.1:{server.port}/2") as register:
         version = register.swap("a", b"1", None)

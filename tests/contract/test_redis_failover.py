@@ -10,7 +10,6 @@ import pytest
 from election import Candidate, LeasePolicy, LeaseTerm, StoreUnavailable
 from election.register import Swap
 from election.stores import address_of, public_url
-from election.stores.redis.server_state import count_replicas
 from politics.ops.doctor.checks import check_store
 from politics.ops.doctor.findings import Level
 from tests.contract.conftest import client, permanent_error, read_error, wait_for_cell
@@ -78,6 +77,16 @@ def test_replica_that_returns_starts_a_new_generation(master: ReplicatedRedis) -
 
 
 def test_worker_that_declares_too_few_replicas_is_rejected(master: ReplicatedRedis) -> None:
+    """The master sees both replicas at one address, as behind NAT or a service mesh."""
+    for replica in master.replicas:
+        replica.client.config_set("replica-announce-port", 6379)
+        replica.client.replicaof("no", "one")
+        replica.client.replicaof("127.0.0.1", master.port)
+
+    def ports() -> list[int]:
+        return [each["port"] for each in master.client.info("replication").values() if isinstance(each, dict)]
+
+    until(lambda: ports() == [6379, 6379])
     assert "replicas=2" in permanent_error(f"{master.plain_url}?replicas=1")
 
 
@@ -95,15 +104,6 @@ def test_workers_with_and_without_the_option_exclude_each_other_on_one_master(ma
             until(outlasts_a_lease)
         with standby.campaign(timeout=SOON) as second:
             assert second.fence > first.fence
-
-
-def test_dead_reconnected_and_portless_replicas_are_not_counted() -> None:
-    replicas = [(5, 6379, 0), (6, 6379, 1), (6, 6379, 0), (7, 6379, 30), (8, 0, 0)]
-    lines = [
-        b"slave%d:ip=192.0.2.%d,port=%d,state=online,offset=9,lag=%d" % (n, *each) for n, each in enumerate(replicas)
-    ]
-    assert count_replicas(b"\r\n".join([b"connected_slaves:5", *lines])) == 2
-    assert count_replicas(b"connected_slaves:3\r\n") == 3
 
 
 def test_plain_url_works_and_warns_once(master: ReplicatedRedis, caplog: pytest.LogCaptureFixture) -> None:

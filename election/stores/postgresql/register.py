@@ -38,9 +38,10 @@ IDENTITY_ROW = ""
 # The path includes the database's OID, and changes when the table is dropped, truncated or restored. Every statement
 # computes it, because a pooled connection can outlive its server and the table can be replaced at any time. It costs no
 # round trip and needs no privileges, even on managed servers.
+# A standby hashes one more byte. Its promotion keeps the start time, and a pooler may have shown it to us before then.
 _GENERATION = (
     "encode(substr(sha256(timestamptz_send(pg_postmaster_start_time()) || "
-    "textsend(pg_relation_filepath(tableoid))), 1, 8), 'hex')"
+    "textsend(pg_relation_filepath(tableoid)) || substr(boolsend(true), 1, pg_is_in_recovery()::int)), 1, 8), 'hex')"
 )
 # Notifies on commit, and forces a synchronous commit whatever the database's default. With fsync off, durability comes
 # from remote storage, which `local` would not wait for.

@@ -28,8 +28,10 @@ from election.stores.notifications import HintListener, HintStream
 from election.stores.redis.connection import ERRORS, format_address, new_connection, translate_error, unavailable
 from election.stores.redis.sentinel import Sentinels
 from election.stores.redis.server_state import (
+    UNSEEN_REPLICAS_ADVICE,
     NotMaster,
     RedisState,
+    ReplicaCount,
     UnsuitableRedis,
     check_confirmed,
     count_replicas,
@@ -64,6 +66,9 @@ if ARGV[3] ~= '' then redis.call('SET', KEYS[1], ARGV[3])
 elseif type(redis.pcall('DEL', KEYS[1])) ~= 'number' then redis.call('SET', KEYS[1], '', 'PX', 1) end
 return 1
 """
+SWAPPED = 1
+ROLE_CHANGED = -1
+"""Responses of `SWAP_SCRIPT`. It returns 0 if the version differs."""
 SWAP_SHA = hashlib.sha1(SWAP_SCRIPT, usedforsecurity=False).hexdigest().encode()
 
 Version = tuple[str, bytes]
@@ -83,7 +88,7 @@ class _Server:
         self._holder = ProcessLocal(holder, keep_inherited=False)
         self.observed: tuple[RedisState, float] = RedisState("", b"", None), 0.0
         """The server's state, and when it was first observed."""
-        self.connected_replicas = 0
+        self.replica_count = ReplicaCount(0, 0)
         """The number of replicas when the state was last refreshed."""
 
     def use(self, work: Callable[..., T], *args: Any) -> T:
@@ -127,19 +132,21 @@ class _Server:
         check_confirmed(self.observed[0], self._replicas, acks, stats)
         return found
 
-    def _send(self, commands: Sequence[tuple[bytes, ...]], answers: list[Any] | None = None) -> list[Any]:
-        """Pipeline `commands` and return their responses, also appending each to `answers` as it arrives."""
+    def _send(self, commands: Sequence[tuple[bytes, ...]]) -> list[Any]:
+        """Pipeline `commands` and return their responses."""
+        return list(self._stream(commands))
+
+    def _stream(self, commands: Sequence[tuple[bytes, ...]]) -> Iterator[Any]:
+        """Pipeline `commands`, and yield each response as it arrives. The caller must take all of them."""
         connection = self._holder.get().connection
         assert connection is not None
-        found: list[Any] = [] if answers is None else answers
         # The socket timeout applies to each response; this deadline bounds the whole pipeline.
         deadline = self._clock.now() + 2 * self._timeout
         connection.send_packed_command(connection.pack_commands(commands))
         for _ in commands:
-            found.append(connection.read_response())
+            yield connection.read_response()
             if self._clock.now() > deadline:
                 raise TimeoutError("timed out")
-        return found
 
     def remove(self, cells: Sequence[tuple[str, Version]]) -> int:
         """Delete the unchanged cells and return how many were deleted."""
@@ -151,9 +158,9 @@ class _Server:
                 if generation == state.generation
             ]
         )
-        if -1 in answers:
+        if ROLE_CHANGED in answers:
             self._holder.get().disconnect()
-        return answers.count(1)
+        return answers.count(SWAPPED)
 
     def refresh_state(self) -> float:
         """Refresh the server's state. Return the minimum seconds it has been unchanged, or -inf if that is unknown."""
@@ -161,7 +168,7 @@ class _Server:
         (message,) = self._send([(b"INFO", b"all")])
         info = message if isinstance(message, bytes) else b""
         state = parse_state(info, self._settings["db"], self._replicas)
-        self.connected_replicas = count_replicas(info)
+        self.replica_count = count_replicas(info)
         if self.observed[0] != state:
             self.observed = state, self._clock.now()
         return before - self.observed[1] if state.losses is not None else -math.inf
@@ -182,31 +189,36 @@ class _Server:
         last = b"%d" % (end - 1)
         return self.observed[0].generation, self.pipeline([(b"GETRANGE", _key(name), b"0", last) for name in names])
 
-    def swap(self, swaps: Sequence[Swap], known: list[Version | None]) -> None:
-        """Pipeline the swaps and append their results to `known`, stopping at the first unknown outcome."""
-        state, versions = self.observed[0], [secrets.token_hex(VERSION_BYTES // 2).encode() for _ in swaps]
-        scripts = [
-            (b"EVALSHA", SWAP_SHA, b"1", _key(name), state.replid, expected[1] if expected else b"", version + data)
-            for (name, data, expected), version in zip(swaps, versions, strict=True)
-            if expected is None or expected[0] == state.generation
-        ]
-        answers: list[int] = []
-        try:
-            if self._replicas:  # a successful swap is its own barrier, and has checked the replication ID
-                answers += self._confirm(scripts)
+    def swap(self, swaps: Sequence[Swap]) -> Iterator[Version | None]:
+        """Pipeline the swaps and yield their results in order. An error leaves the remaining outcomes unknown."""
+        state = self.observed[0]
+        scripts: list[tuple[bytes, ...]] = []
+        versions: list[Version | None] = []  # what each swap writes, or None if it is not sent
+        for name, data, expected in swaps:
+            generation, old = expected or (state.generation, b"")
+            if generation == state.generation:
+                new = secrets.token_hex(VERSION_BYTES // 2).encode()
+                scripts.append((b"EVALSHA", SWAP_SHA, b"1", _key(name), state.replid, old, new + data))
+                versions.append((generation, new))
             else:
-                self._send(scripts, answers)
-        finally:
-            following = iter(answers)
-            for (_, _, expected), version in zip(swaps, versions, strict=True):
-                if expected is not None and expected[0] != state.generation:
-                    known.append(None)
-                elif (answer := next(following, None)) is not None:
-                    known.append((state.generation, version) if answer == 1 else None)
-                else:
-                    break
-        if -1 in answers:
-            self._holder.get().disconnect()
+                versions.append(None)
+
+        responses = self._run_swap_scripts(scripts)
+        role_changed = False
+        for version in versions:
+            response = next(responses) if version else None
+            role_changed |= response == ROLE_CHANGED
+            yield version if response == SWAPPED else None
+        if role_changed:
+            self._holder.get().disconnect()  # the next request reconnects, and learns the new generation
+
+    def _run_swap_scripts(self, scripts: Sequence[tuple[bytes, ...]]) -> Iterator[int]:
+        """Yield the scripts' responses. With replicas, yield none until a majority has confirmed all of them."""
+        if self._replicas:
+            # Unlike a read, a successful swap is its own barrier, and has checked the replication ID.
+            yield from self._confirm(scripts)
+        else:
+            yield from self._stream(scripts)
 
 
 def _is_readable(connection: Connection) -> bool:
@@ -265,18 +277,23 @@ class RedisRegister(BatchRegister):
         except ERRORS as exc:
             raise translate_error(self.address, exc, responded=bool(server.observed[0].generation)) from exc
         finally:
-            if server.connected_replicas and not self.replicas and not self._warned:
+            if server.replica_count.listed and not self.replicas and not self._warned:
                 self._warned = True
                 warn_once(
                     log,
                     f"Redis at {self.address} has replicas, so an automatic failover could elect two leaders. "
-                    f"Add ?replicas={server.connected_replicas} (the number deployed) to every worker's store URL",
+                    f"Add ?replicas={server.replica_count.listed} to every worker's store URL, "
+                    f"{UNSEEN_REPLICAS_ADVICE}",
                 )
 
     def connected_replicas(self) -> int:
         """Return the number of replicas that currently follow the master."""
+        return self.replica_count().live
+
+    def replica_count(self) -> ReplicaCount:
+        """Return the replicas that the master lists now."""
         self._use(_Server.remembers)
-        return self._server.connected_replicas
+        return self._server.replica_count
 
     def identity(self) -> str:
         """Return a random ID stored in the database."""
@@ -297,7 +314,12 @@ class RedisRegister(BatchRegister):
 
     def swap_batch(self, swaps: Sequence[Swap], answers: list[Version | None]) -> None:
         """Pipeline the swaps in one round trip."""
-        self._use(_Server.swap, swaps, answers)
+
+        def collect(server: _Server) -> None:
+            for answer in server.swap(swaps):  # one by one, so that an error leaves the earlier results standing
+                answers.append(answer)
+
+        self._use(collect)
 
     def remove_batch(self, cells: Sequence[tuple[str, Version]]) -> int:
         """Pipeline the deletions in one round trip."""

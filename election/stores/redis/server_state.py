@@ -14,9 +14,10 @@ STATS_RESET = re.compile(rb"^cmdstat_config(?:\|resetstat)?:calls=[1-9]", re.M)
 FIELD = re.compile(rb"^(\w+):([^\r\n]*)\r?$", re.M)
 # One of these counters grows whenever a replica attaches.
 SYNC_COUNTERS = re.compile(rb"\nsync_(?:full|partial_ok):(\d+)")
-REPLICA = re.compile(rb"^slave\d+:ip=([^,\n]*),port=(\d+),state=\w+,offset=\d+,lag=(\d+)", re.M)
+REPLICA = re.compile(rb"^slave\d+:[^\r\n]*?,port=(\d+),state=(\w+),offset=(\d+),lag=(\d+)(?:,type=([\w-]+))?", re.M)
 MAX_REPLICA_LAG_SECONDS = 2
 """Replicas report every second. A master keeps listing one that died silently for a minute."""
+UNSEEN_REPLICAS_ADVICE = "or more if other replicas are stopped or chained"
 
 
 class UnsuitableRedis(Exception):
@@ -36,6 +37,14 @@ class RedisState(NamedTuple):
     """The data-loss counters, or None if they are missing or may have been reset."""
     syncs: tuple[bytes, ...] = ()
     """The counters of attached replicas. Empty without `replicas=`."""
+
+
+class ReplicaCount(NamedTuple):
+    """The replicas that follow a master directly. It cannot see one that is stopped, or follows another replica."""
+
+    live: int
+    listed: int
+    """Includes those that have stopped reporting, which may be slow, or dead and already replaced."""
 
 
 def parse_state(info: bytes, db: int, replicas: int = 0) -> RedisState:
@@ -58,19 +67,28 @@ def parse_state(info: bytes, db: int, replicas: int = 0) -> RedisState:
             "it does not report run_id and master_replid, which are needed to detect rollbacks. Some hosted servers "
             "hide them. Use another Redis or Valkey, or a different store"
         )
-    if replicas and not {b"connected_slaves", b"sync_full", b"sync_partial_ok"} <= fields.keys():
-        raise UnsuitableRedis(
-            "it does not report connected_slaves, sync_full and sync_partial_ok, which replicas= needs. Use another "
-            "Redis or Valkey, or a different store"
-        )
-    if replicas and (connected := count_replicas(info)) > replicas:
-        raise UnsuitableRedis(
-            f"it has {connected} replicas, more than the {replicas} declared. Set replicas={connected} on every worker"
-        )
+    if replicas:
+        _check_replicas(info, fields, replicas)
     syncs = sync_counters(info) if replicas else ()
     counts = b"evicted_keys" in fields and b"# Commandstats" in info and not STATS_RESET.search(info)
     generation = hashlib.sha256(b" ".join([run, replid, b"%d" % db, *syncs])).hexdigest()[:32]
     return RedisState(generation, replid, tuple(LOSS_COUNTERS.findall(info)) if counts else None, syncs)
+
+
+def _check_replicas(info: bytes, fields: dict[bytes, bytes], declared: int) -> None:
+    """Raise `UnsuitableRedis` unless a majority can be established with the `declared` number of replicas."""
+    if not {b"connected_slaves", b"sync_full", b"sync_partial_ok"} <= fields.keys():
+        raise UnsuitableRedis(
+            "it does not report connected_slaves, sync_full and sync_partial_ok, which replicas= needs. Use another "
+            "Redis or Valkey, or a different store"
+        )
+    count = count_replicas(info)
+    # Silent replicas are no reason to reject it, or replacing a dead one would stop elections for a minute.
+    if count.live > declared:
+        raise UnsuitableRedis(
+            f"it has {count.live} replicas, more than the {declared} declared. Set replicas={count.listed} on every "
+            f"worker, {UNSEEN_REPLICAS_ADVICE}"
+        )
 
 
 def sync_counters(info: bytes) -> tuple[bytes, ...]:
@@ -78,12 +96,22 @@ def sync_counters(info: bytes) -> tuple[bytes, ...]:
     return tuple(SYNC_COUNTERS.findall(info))
 
 
-def count_replicas(info: bytes) -> int:
-    """Return the number of live replicas. One that has reconnected counts once, and `redis-cli --rdb` has no port."""
-    if listed := REPLICA.findall(info):
-        return len({(ip, port) for ip, port, lag in listed if int(port) and int(lag) <= MAX_REPLICA_LAG_SECONDS})
-    total = re.search(rb"^connected_slaves:(\d+)", info, re.M)
-    return int(total[1]) if total else 0
+def count_replicas(info: bytes) -> ReplicaCount:
+    """Count the replicas in `INFO`. Too few would allow two majorities, so every doubtful connection counts.
+
+    Addresses are not compared: behind NAT or a service mesh, all replicas have the same one.
+    """
+    connections = re.search(rb"^connected_slaves:(\d+)", info, re.M)
+    listed = int(connections[1]) if connections else 0
+    silent = 0
+    for port, state, offset, lag, channel in REPLICA.findall(info):
+        is_download = port == b"0" and offset == b"0"  # `redis-cli --rdb` has no port, and acknowledges nothing
+        is_second_connection = channel == b"rdb-channel"  # Valkey's dual-channel synchronization
+        if is_download or is_second_connection:
+            listed -= 1
+        elif state == b"online" and int(lag) > MAX_REPLICA_LAG_SECONDS:
+            silent += 1
+    return ReplicaCount(listed - silent, listed)
 
 
 def required_acks(replicas: int) -> int:
@@ -103,7 +131,7 @@ def check_confirmed(state: RedisState, replicas: int, acks: int, stats: bytes) -
     if acks < (required := required_acks(replicas)):
         raise ConnectionError(
             f"{acks} replicas acknowledged the request, and replicas={replicas} requires {required}. "
-            "Unless a failover is in progress, check that the replicas are running and attached"
+            "Unless a failover is in progress, check that the replicas are running and follow the master directly"
         )
     if sync_counters(stats) != state.syncs:
         raise ConnectionError("a replica has just attached, so the request could not be confirmed")

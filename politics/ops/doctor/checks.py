@@ -56,7 +56,8 @@ def _check_redis(register: "RedisRegister", explicit: bool, ttl: float, peers: S
     yield from check_generic_store(server, ttl)
     if not server.error:
         with contextlib.suppress(StoreUnavailable):
-            yield from check_replicas(register.replicas, register.connected_replicas())
+            count = register.replica_count()
+            yield from check_replicas(register.replicas, count.live, count.listed)
 
 
 def _check_memory(register: MemoryRegister, explicit: bool, ttl: float, peers: Sequence[Peer]) -> Iterator[Finding]:

@@ -5,19 +5,23 @@ from collections.abc import Iterator
 from politics.ops.doctor.findings import Finding, advice, fine
 
 
-def check_replicas(declared: int, connected: int) -> Iterator[Finding]:
-    """Compare the URL's `replicas=` (0 if it has none) with the number of replicas that follow the master."""
-    if connected and not declared:
+def check_replicas(declared: int, connected: int, listed: int = 0) -> Iterator[Finding]:
+    """Compare the URL's `replicas=` (0 if it has none) with the replicas that follow the master.
+
+    `listed` also counts those that have stopped reporting. Advice uses it, because declaring too few is unsafe.
+    """
+    listed = max(listed, connected)
+    if listed > declared:
         yield advice(
             "redis",
             "has replicas that its URL does not declare, so an automatic failover could elect two leaders",
-            f"add ?replicas={connected} (the number deployed) to every worker's store URL, or use redis+sentinel://",
+            f"set ?replicas={listed} in every worker's store URL, or more if other replicas are stopped or chained",
         )
     elif connected < declared:
         yield advice(
             "redis",
             f"only {connected} of its {declared} replicas are connected, so another failure may leave no leader",
-            "restart or reattach the missing replicas",
+            "restart the missing replicas, or attach them directly to the master: a chained replica confirms nothing",
         )
     elif declared == 1:
         yield advice(

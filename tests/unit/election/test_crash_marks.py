@@ -9,6 +9,8 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -23,7 +25,7 @@ HOLDER = """
 import os, sys
 from election import Lock, Semaphore
 options = {"store": sys.argv[1], "ttl": 600, "fast_failover": sys.argv[2] == "True"}
-(Semaphore("job", 2, **options) if sys.argv[4] else Lock("job", **options)).acquire()
+term = (Semaphore("job", 2, **options) if sys.argv[4] else Lock("job", **options)).acquire()
 exec(sys.argv[3])
 print("held", flush=True)
 sys.stdin.read()
@@ -31,11 +33,21 @@ sys.stdin.read()
 
 
 @pytest.fixture
-def marks(tmp_path, monkeypatch):
-    (folder := tmp_path / "marks").mkdir()
-    monkeypatch.setenv("RUNTIME_DIRECTORY", str(folder))
+def marks(monkeypatch):
+    if sys.platform != "linux":
+        pytest.skip("marks need Linux")
     warn_once.cache_clear()
-    return folder
+    # Not `tmp_path`, which is on overlayfs in a container.
+    with tempfile.TemporaryDirectory(dir=crash_marks.DEFAULT_DIRECTORY) as folder:
+        monkeypatch.setenv("RUNTIME_DIRECTORY", folder)
+        yield Path(folder)
+
+
+def pretend_file_system(kind, monkeypatch, tmp_path):
+    """Make every tmpfs look like another kind of file system to this process."""
+    mounts = Path(crash_marks.MOUNTS_PATH).read_text().replace(" - tmpfs ", f" - {kind} ")
+    (tmp_path / "mountinfo").write_text(mounts)
+    monkeypatch.setattr(crash_marks, "MOUNTS_PATH", str(tmp_path / "mountinfo"))
 
 
 @pytest.fixture
@@ -112,11 +124,14 @@ def test_both_sides_must_opt_in(hold, standby, marks, holder_opts_in):
     assert standby(LeasePolicy(ttl=600, fast_failover=not holder_opts_in)).attempt() is None
 
 
-@pytest.mark.parametrize("damage", ["copied", "deleted", "emptied", "linked", "fifo", "rebooted"])
-def test_any_doubt_means_waiting(hold, standby, marks, monkeypatch, damage):
+@pytest.mark.parametrize(
+    "damage", ["copied", "deleted", "emptied", "linked", "fifo", "rebooted", "overlay", "other user"]
+)
+def test_any_doubt_means_waiting(hold, standby, marks, monkeypatch, tmp_path, damage):
     kill(hold())
     (mark,) = marks.iterdir()
     moved = mark.rename(marks / "moved")
+    candidate = standby()
     match damage:
         case "copied":
             shutil.copy(moved, mark)
@@ -129,7 +144,13 @@ def test_any_doubt_means_waiting(hold, standby, marks, monkeypatch, damage):
         case "rebooted":
             moved.rename(mark)
             monkeypatch.setattr(crash_marks, "_boot_id", lambda: "another")
-    assert standby().attempt() is None
+        case "overlay":
+            moved.rename(mark)
+            pretend_file_system("overlay", monkeypatch, tmp_path)
+        case "other user":
+            moved.rename(mark)
+            monkeypatch.setattr(os, "geteuid", lambda: mark.stat().st_uid + 1)
+    assert candidate.attempt() is None
 
 
 @pytest.mark.parametrize("graceful_term_between", [False, True])
@@ -143,6 +164,13 @@ def test_host_has_one_early_takeover_per_lease(hold, standby, graceful_term_betw
     assert candidate.view.marked_until < math.inf
 
 
+def test_forked_child_cannot_withdraw_the_mark(hold, standby):
+    """It would hide the death of its parent."""
+    withdraw = "term.crash_mark.remove(), os._exit(0)"
+    kill(hold(then=f"os.fork() or ({withdraw}); os.wait()"))
+    standby().attempt().resign()
+
+
 def test_release_leaves_no_file_and_no_descriptor(url, marks):
     with Lock("job", store=url, fast_failover=True) as term:
         assert len(os.listdir(marks)) == 1
@@ -152,14 +180,20 @@ def test_release_leaves_no_file_and_no_descriptor(url, marks):
     assert not any(os.path.samestat(status, other) for other in open_files)
 
 
-@pytest.mark.parametrize("obstacle", ["directory", "platform", "proc"])
-def test_no_effect_is_logged_once(url, marks, monkeypatch, caplog, obstacle):
+@pytest.mark.parametrize("obstacle", ["directory", "platform", "proc", "overlay", "unlisted mount", "descriptors"])
+def test_no_effect_is_logged_once(url, marks, monkeypatch, caplog, tmp_path, obstacle):
     lock = Lock("job", store=url, fast_failover=True)
     lock.acquire().resign()
     if obstacle == "directory":
         marks.rmdir()
     elif obstacle == "platform":
         monkeypatch.setattr(sys, "platform", "darwin")
+    elif obstacle == "overlay":
+        pretend_file_system("overlay", monkeypatch, tmp_path)
+    elif obstacle == "unlisted mount":
+        monkeypatch.setattr(crash_marks, "MOUNTS_PATH", os.devnull)
+    elif obstacle == "descriptors":
+        monkeypatch.setattr(crash_marks.resource, "getrlimit", lambda _: (2, 2))
     else:
         crash_marks._boot_id.cache_clear()
         monkeypatch.setattr(crash_marks, "BOOT_ID_PATH", str(marks / "missing"))

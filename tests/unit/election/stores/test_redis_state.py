@@ -1,0 +1,96 @@
+"""What the Redis adapter concludes from `INFO`. `tests/contract` checks the same rules against real servers."""
+
+import pytest
+
+from election.stores.redis.server_state import (
+    NotMaster,
+    ReplicaCount,
+    UnsuitableRedis,
+    check_confirmed,
+    count_replicas,
+    parse_state,
+)
+from politics.ops.doctor.findings import Level
+from politics.ops.doctor.replicas import check_replicas
+
+MASTER = {
+    "run_id": "a",
+    "role": "master",
+    "master_replid": "b",
+    "sync_full": 2,
+    "sync_partial_ok": 0,
+    "evicted_keys": 0,
+}
+LIVE = "ip=192.0.2.5,port=6379,state=online,offset=9,lag=1"
+SILENT = "ip=192.0.2.6,port=6379,state=online,offset=9,lag=30"
+
+
+def info(*replicas: str, **changes: object) -> bytes:
+    """Return a master's `INFO all`. A field that is changed to None is left out."""
+    fields = MASTER | {"connected_slaves": len(replicas)} | changes
+    fields |= {f"slave{number}": replica for number, replica in enumerate(replicas)}
+    lines = [f"{name}:{value}\r\n" for name, value in fields.items() if value is not None]
+    return "".join(["# Commandstats\r\n", *lines]).encode()
+
+
+@pytest.mark.parametrize(
+    ("other", "count"),
+    [
+        pytest.param(LIVE, (2, 2), id="at the same address"),
+        pytest.param(SILENT, (1, 2), id="silent"),
+        pytest.param("ip=192.0.2.6,port=6379,state=wait_bgsave,offset=0,lag=30", (2, 2), id="synchronizing"),
+        pytest.param("ip=192.0.2.6,port=0,state=online,offset=9,lag=0", (2, 2), id="without a TCP port"),
+        pytest.param("a format of the future", (2, 2), id="unreadable"),
+        pytest.param("ip=192.0.2.6,port=0,state=wait_bgsave,offset=0,lag=0", (1, 1), id="redis-cli --rdb"),
+        pytest.param("ip=192.0.2.5,port=6379,state=wait_bgsave,offset=0,lag=0,type=rdb-channel", (1, 1), id="Valkey"),
+    ],
+)
+def test_every_connection_that_may_be_a_replica_is_counted(other: str, count: tuple[int, int]) -> None:
+    assert count_replicas(info(LIVE, other)) == count
+
+
+def test_replicas_are_counted_without_their_list() -> None:
+    assert count_replicas(info(connected_slaves=3)) == ReplicaCount(3, 3)
+    assert count_replicas(info(connected_slaves=None)) == ReplicaCount(0, 0)
+
+
+def test_silent_replica_raises_the_advice_but_does_not_stop_elections() -> None:
+    assert parse_state(info(LIVE, LIVE, SILENT), 0, replicas=2).generation
+    with pytest.raises(UnsuitableRedis, match="replicas=3"):
+        parse_state(info(LIVE, LIVE, SILENT), 0, replicas=1)
+    for declared in (0, 2):
+        (finding,) = check_replicas(declared, connected=2, listed=3)
+        assert finding.level is Level.ADVICE
+        assert "replicas=3" in finding.remedy
+
+
+@pytest.mark.parametrize(
+    ("changes", "error", "keyword"),
+    [
+        ({"sentinel_masters": 1}, UnsuitableRedis, "Sentinel"),
+        ({"cluster_enabled": 1}, UnsuitableRedis, "Cluster"),
+        ({"role": "slave"}, NotMaster, "slave"),
+        ({"role": None}, UnsuitableRedis, "unknown"),
+        ({"run_id": None}, UnsuitableRedis, "run_id"),
+        ({"sync_full": None}, UnsuitableRedis, "sync_full"),
+    ],
+)
+def test_unsuitable_server_is_rejected(changes: dict[str, object], error: type, keyword: str) -> None:
+    with pytest.raises(UnsuitableRedis, match=keyword) as caught:
+        parse_state(info(**changes), 0, replicas=2)
+    assert caught.type is error
+
+
+def test_generation_changes_with_whatever_may_roll_cells_back() -> None:
+    changes = [{}, {"run_id": "restarted"}, {"master_replid": "promoted"}, {"sync_full": 3}, {"sync_partial_ok": 1}]
+    assert len({parse_state(info(**change), 0, replicas=2).generation for change in changes}) == len(changes)
+    assert parse_state(info(sync_full=3), 0) == parse_state(info(), 0), "without replicas=, they are not tracked"
+
+
+def test_request_is_confirmed_by_a_majority_that_no_replica_has_joined() -> None:
+    state = parse_state(info(), 0, replicas=3)
+    check_confirmed(state, 3, acks=2, stats=info())
+    with pytest.raises(ConnectionError, match="requires 2"):
+        check_confirmed(state, 3, acks=1, stats=info())
+    with pytest.raises(ConnectionError, match="attached"):
+        check_confirmed(state, 3, acks=3, stats=info(sync_full=3))
