@@ -32,6 +32,7 @@ RUN = {
         "unit/project/test_documentation",
         *(f"integration/examples/test_{about}" for about in ("readme", "recipe_examples")),
     ],
+    "f9e8458b": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -86,6 +87,7 @@ TEST_PATCHES = {
         "from election.record import _TYPES": "from election.record import _FIELD_TYPES as _TYPES",
     },
     "c49557c2": NEW_COMMANDS,
+    "f9e8458b": {},
 }
 """Replacements that adapt each release's tests to current output."""
 

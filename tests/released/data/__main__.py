@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.released import RELEASED, unpack
 
 DATA = Path(__file__).parent
-INHERITED = {"5d01fb4": ["f83f0f4"], "c49557c2": ["f83f0f4", "5d01fb4"]}
+INHERITED = {"5d01fb4": ["f83f0f4"], "c49557c2": ["f83f0f4", "5d01fb4"], "f9e8458b": ["f83f0f4", "5d01fb4", "c49557c2"]}
 """Earlier releases whose `write.py` runs first, because a release still writes their formats."""
 MOVED_HELPERS = {
     "tests.memcached": "tests.support.servers.memcached",
