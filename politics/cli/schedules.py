@@ -25,12 +25,11 @@ from politics.cli.common import (
     store_options,
 )
 from politics.cli.run import load, reporting_user_errors
-from politics.ops.group import Group
+from politics.ops.pause import set_paused
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
 from politics.worker.agenda import format_instant
 from politics.worker.cron.schedule import YEAR_9999_MS, Cron, to_datetime
-from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.cron.ticks import TickPolicy
 
 GroupArgument = Annotated[
@@ -163,8 +162,8 @@ def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOptio
     The pause survives failovers. If the store loses it, running workers restore it.
     """
     with open_store(store, servers) as register:
-        for name in scheduler_jobs(register, group) or [group]:
-            if not Group(name, store=register).pause():
+        for name, was_paused in set_paused(register, group, paused=True):
+            if was_paused:
                 print_wrapped(f"{name} is already paused")
             else:
                 again = f"politics resume {quote(group)}{store_options(store, servers)}"
@@ -177,6 +176,5 @@ def resume(group: GroupArgument, store: StoreOption = None, servers: ServersOpti
     The leader notices within a second or two. Skipped runs are not caught up.
     """
     with open_store(store, servers) as register:
-        for name in scheduler_jobs(register, group) or [group]:
-            was_paused = Group(name, store=register).resume()
+        for name, was_paused in set_paused(register, group, paused=False):
             print_wrapped(f"{name} is resumed" if was_paused else f"{name} is not paused")

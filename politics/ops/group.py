@@ -7,10 +7,9 @@ from election import BadPolicy, Register
 from election.clock import wall_ms
 from election.record import check_name
 from election.stores.default_store import choose_store, open_shared_store
-from politics.ops.overview.control import send_cancel, send_commands, send_trigger
+from politics.ops.overview.control import send_cancel, send_trigger
+from politics.ops.pause import set_paused
 from politics.ops.triggered_run import TriggeredRun
-from politics.worker.agenda import PAUSED
-from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.history.reader import run_history
 from politics.worker.history.runs import RunRecord, to_unix_ms
 
@@ -56,11 +55,11 @@ class Group:
 
     def pause(self) -> bool:
         """Skip ticks or iterations until `resume`. A running job continues. Return False if it was already paused."""
-        return not all(self._set_paused(True))
+        return not all(self._set_paused(paused=True))
 
     def resume(self) -> bool:
         """End a pause. Skipped runs are not caught up. Return False if it was not paused."""
-        return any(self._set_paused(None))
+        return any(self._set_paused(paused=False))
 
     def cancel(self) -> bool:
         """Ask the current run to stop, or drop its pending retry, and return immediately. False if there is neither.
@@ -73,11 +72,9 @@ class Group:
         """Return the last 100 runs of each job, newest first, as `run_history` does."""
         return run_history(self.name, store=self._open_store())
 
-    def _set_paused(self, paused: bool | None) -> list[bool]:
+    def _set_paused(self, *, paused: bool) -> list[bool]:
         """Return whether each job was paused before."""
-        register = self._open_store()
-        names = scheduler_jobs(register, self.name) or [self.name]
-        return [bool(send_commands(register, name, {PAUSED: paused}).get(PAUSED)) for name in names]
+        return [was_paused for _job, was_paused in set_paused(self._open_store(), self.name, paused=paused)]
 
     def _open_store(self) -> Register:
         return open_shared_store(choose_store(self._store, self._servers))

@@ -24,6 +24,7 @@ from politics.worker.agenda import Assignment, format_instant, tick_ms
 from politics.worker.attempts import Retry
 from politics.worker.campaign import Announcer
 from politics.worker.cron.agenda import CLOCK_CHECK_SECONDS, TickAgenda
+from politics.worker.cron.job_list import JobListWriter
 from politics.worker.cron.ticks import Tick, TickPolicy
 from politics.worker.executor import AgendaExecutor, RunResult, Work
 from politics.worker.history.recorder import RunRecorder
@@ -223,6 +224,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
             rng=rng,
         )
         self.call_when_finished(history.close)
+        self._job_list = JobListWriter(register, group, self._watch_of.keys(), clock)
         self._announcer = announcer
         if announcer:
             self.call_when_finished(announcer.leave)
@@ -287,6 +289,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         if self.foreground and not self._supervisor.held and any(watch.abandoned for watch in self._watches):
             self._end_process()
             return
+        self._job_list.check_if_due()
         ready = [
             watch
             for watch in store.watches
@@ -299,7 +302,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         for watch in sorted(ready, key=lambda watch: (watch.due, random.random())):
             if self._stop.is_set():
                 return
-            self._try_job(watch)
+            self._try_job(watch, polled_at=now)
 
     def _seconds_until_next(self, store: PolledStore[JobWatch]) -> float:
         now, wall, free = self._clock.now(), tick_ms(), self._has_free_thread()
@@ -312,14 +315,20 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
                     wait = min(wait, (watch.due - wall) / 1000, watch.retry_at - now)
         return max(0.0, wait)
 
-    def _try_job(self, watch: JobWatch) -> None:
+    def _try_job(self, watch: JobWatch, polled_at: float) -> None:
         """Read a job's lease, and run what is due if we win it."""
         free, now = self._has_free_thread(), self._clock.now()
 
         def has_room() -> bool:
             return free and not self._is_kept_apart(watch)
 
-        if lease := self._attempt(watch, functools.partial(watch.plan, has_room=has_room, now=now)):
+        def plan(view: View) -> Note | None:
+            # List all jobs before restoring the record of one, or `politics pause` could find only that one.
+            if view.record is None or view.record.state is State.VACANT:
+                self._job_list.check_after_loss(polled_at)
+            return watch.plan(view, has_room, now)
+
+        if lease := self._attempt(watch, plan):
             assert watch.assignment is not None
             if watch.assignment.run:
                 self._running[watch] = watch.assignment.state

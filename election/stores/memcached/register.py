@@ -181,6 +181,8 @@ class MemcachedRegister(BatchRegister):
         """Compare and swap one cell, without the overhead of a batch."""
         version = self._use(ServerConnection.swap_one, name, data, expected)
         if version:
+            if expected is None:  # if the server has lost the cell, it may have lost the index too
+                self._holder.get().indexed.retry_later([name])
             self._add_to_index([name])
         return version
 
@@ -208,7 +210,7 @@ class MemcachedRegister(BatchRegister):
     def names(self, prefix: str = "") -> list[str]:
         """Return the names of recently written cells, from our own index: memcached cannot list its keys.
 
-        Releases up to 0.2.0 do not index their cells. If the server loses the index, it takes up to an hour to refill.
+        Releases up to 0.2.0 do not index their cells. If the server loses only the index, refilling takes an hour.
         """
         return self._use(ServerConnection.names, prefix)
 

@@ -96,6 +96,8 @@ class QuorumRegister(BatchRegister):
         if None in written:
             self._retry_creates(local, swaps, written)
         answers += self._repair(local, swaps, written)
+        # If the servers have lost a cell, they may have lost the index too.
+        local.listed.retry_later(swap.name for swap in swaps if swap.expected is None)
         self._add_to_index(
             local, [swap.name for swap, done in zip(swaps, written, strict=True) if isinstance(done, Version)]
         )

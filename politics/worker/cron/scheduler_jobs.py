@@ -1,25 +1,52 @@
 """Finds a `Scheduler`'s jobs in the store. A scheduler has no record itself: each job has a lease `SCHEDULER/JOB`."""
 
-import contextlib
-
 from election import Register, look
 from election.errors import BadRecord
 from election.record import is_retired
+from politics.worker.cron.job_list import read_job_list
 from politics.worker.cron.state import read_note
 
 
 def scheduler_jobs(register: Register, name: str) -> list[str]:
-    """Return the lease names of a scheduler's jobs; none if `name` is a group itself, or the store cannot list them."""
-    jobs = []
-    with contextlib.suppress(BadRecord):
-        if look(register, name) is None:
-            jobs = sorted(job for job in register.names() or () if job.startswith(f"{name}/"))
-    return [job for job in jobs if _is_scheduled(register, job)]
+    """Return the lease names of a scheduler's jobs, or none if `name` is a group itself.
 
+    A listed job counts even while its record is missing or unreadable, so that callers can report that.
 
-def _is_scheduled(register: Register, group: str) -> bool:
+    Raises:
+        StoreUnavailable: the store, or one of its servers, is unreachable.
+    """
     try:
-        record = look(register, group)
+        if look(register, name) is not None:
+            return []
+    except BadRecord:
+        return []
+    listed = read_job_list(register, name)
+    # Releases up to 0.4.0 write no list, so ask the store too.
+    unlisted = {lease for lease in register.names() or () if lease.startswith(f"{name}/")} - listed
+    jobs = [job for job in listed if not _is_retired(register, job)]
+    jobs += [lease for lease in unlisted if _is_job_of(register, lease, name)]
+    return sorted(jobs)
+
+
+def _is_retired(register: Register, job: str) -> bool:
+    try:
+        record = look(register, job)
     except BadRecord:
         return False
-    return record is not None and read_note(record.note) is not None and not is_retired(record)
+    return record is not None and is_retired(record)
+
+
+def _is_job_of(register: Register, lease: str, scheduler: str) -> bool:
+    """Return whether a lease is a job of this scheduler. `shop/eu/bill` may belong to `shop` or to `shop/eu`."""
+    try:
+        record = look(register, lease)
+    except BadRecord:
+        return False
+    tick = read_note(record.note) if record and not is_retired(record) else None
+    if tick is None:
+        return False
+    if tick.owner:
+        return tick.owner == len(scheduler)
+    # The record names no owner, as with `announce=False`.
+    others = [lease[:end] for end in range(1, len(lease)) if lease[end] == "/" and end != len(scheduler)]
+    return not any(lease in read_job_list(register, other) for other in others)

@@ -1,0 +1,41 @@
+"""Pauses or resumes a group, or every job of a `Scheduler`."""
+
+from collections.abc import Iterator
+
+from election import Register
+from election.errors import BadRecord
+from politics.ops.overview.control import CommandRejected, send_commands
+from politics.worker.agenda import PAUSED
+from politics.worker.cron.scheduler_jobs import scheduler_jobs
+
+MAX_NAMED_JOBS = 5
+"""How many jobs an error message names."""
+
+
+def set_paused(register: Register, name: str, *, paused: bool) -> Iterator[tuple[str, bool]]:
+    """Pause or resume `name`, or each of its jobs. Yield each lease that accepted it, and whether it was paused before.
+
+    Raises:
+        CommandRejected: the group is unknown, or a job has no usable record. The other jobs have accepted the command.
+        StoreUnavailable: the store is unreachable. The remaining jobs were not tried.
+        BadRecord: the group's record is unreadable.
+    """
+    commands = {PAUSED: paused or None}
+    jobs = scheduler_jobs(register, name)
+    if not jobs:
+        yield name, bool(send_commands(register, name, commands).get(PAUSED))
+    errors: dict[str, Exception] = {}
+    for job in jobs:
+        try:
+            before = send_commands(register, job, commands)
+        except (CommandRejected, BadRecord) as exc:
+            errors[job] = exc
+        else:
+            yield job, bool(before.get(PAUSED))
+    if errors:
+        missed = ", ".join([*errors][:MAX_NAMED_JOBS])
+        first_error = next(iter(errors.values()))
+        raise CommandRejected(
+            f"{len(errors)} of the {len(jobs)} jobs of {name!r} could not be {'paused' if paused else 'resumed'} "
+            f"({missed}). Try again while the scheduler is running. {first_error}"
+        ) from first_error

@@ -1,0 +1,142 @@
+"""The cell that lists a `Scheduler`'s jobs, so that commands can find all of them from the scheduler's name.
+
+A store's own listing is not enough. memcached has none, and the record of a job in a restarted store does not say whose
+job it is. Each process of the scheduler adds its own jobs to the cell, since they differ during a deployment.
+"""
+
+import hashlib
+import logging
+import math
+import zlib
+from collections.abc import Iterable, Set
+
+from election import Register, StoreUnavailable, look
+from election.clock import Clock
+from election.errors import BadPolicy, BadRecord
+from election.record import MAX_CELL_BYTES, check_name, is_retired
+from election.retries import LogThrottle
+from election.runtime.loggers import warn_once
+
+log = logging.getLogger("politics")
+
+CELL_SIZES_BYTES = (1 << 10, 1 << 12, 1 << 14, MAX_CELL_BYTES)
+"""The cell is padded to one of these sizes, for the same reason as a run history."""
+MAX_DECOMPRESSED_BYTES = 1 << 22
+"""Guards against decompression bombs."""
+RECHECK_SECONDS = 60.0
+"""How often a process checks the list while nothing suggests that the store has lost it."""
+RETRY_SECONDS = 2.0
+"""The same after a check that failed."""
+
+
+def list_key(scheduler: str) -> str:
+    """Return the name of the list's cell. The tab hides it from listings, and the hash keeps it short enough."""
+    return f"\tjobs-{hashlib.sha256(scheduler.encode()).hexdigest()[:32]}"
+
+
+def encode_jobs(names: Iterable[str]) -> bytes | None:
+    """Serialize lease names. Return None if they do not fit into a cell."""
+    data = zlib.compress("\n".join(sorted(names)).encode())
+    for size in CELL_SIZES_BYTES:
+        if len(data) <= size:
+            return data.ljust(size, b"\0")
+    return None
+
+
+def decode_jobs(data: bytes, scheduler: str) -> set[str]:
+    """Parse a list. Malformed data gives an empty one, and names that cannot be this scheduler's jobs are dropped."""
+    try:
+        text = zlib.decompressobj().decompress(data, MAX_DECOMPRESSED_BYTES).decode()
+    except (zlib.error, UnicodeError):
+        return set()
+    return {name for name in text.split("\n") if name.startswith(f"{scheduler}/") and _is_lease_name(name)}
+
+
+def _is_lease_name(name: str) -> bool:
+    try:
+        check_name(name)
+    except BadPolicy:
+        return False
+    return True
+
+
+def read_job_list(register: Register, scheduler: str) -> set[str]:
+    """Return the lease names that the scheduler's processes have listed. Releases up to 0.4.0 list none.
+
+    Raises:
+        StoreUnavailable: the store is unreachable.
+    """
+    cell = register.shard(scheduler).read(list_key(scheduler))
+    return decode_jobs(cell.data, scheduler) if cell else set()
+
+
+class JobListWriter:
+    """Keeps one process's jobs in the list, and removes jobs that are gone. Use it from one thread.
+
+    Args:
+        register: the scheduler's store.
+        scheduler: the scheduler's name.
+        jobs: the lease names of this process's jobs.
+        clock: the time source.
+    """
+
+    def __init__(self, register: Register, scheduler: str, jobs: Set[str], clock: Clock) -> None:
+        self._register = register
+        self._scheduler = scheduler
+        self._jobs = jobs
+        self._clock = clock
+        self._due_at = -math.inf
+        self._checked_at = -math.inf
+        self._errors = LogThrottle(log, clock)
+
+    def check_if_due(self) -> None:
+        """Check the list at the first call, and then every `RECHECK_SECONDS`."""
+        if self._clock.now() >= self._due_at:
+            self._check()
+
+    def check_after_loss(self, noticed_at: float) -> None:
+        """Check the list because a job's record is gone, unless that has been done since `noticed_at`."""
+        if self._checked_at < noticed_at and not self._errors.problem:
+            self._check()
+
+    def _check(self) -> None:
+        """Update the list. Errors are only logged, because the jobs must run even if they cannot be listed."""
+        delay = RETRY_SECONDS
+        try:
+            if self._update():
+                delay = RECHECK_SECONDS
+            self._errors.clear()
+        except Exception as exc:  # noqa: BLE001 - a custom store may raise anything
+            if self._errors.due("error"):
+                log.info("%s: cannot write the list of jobs: %s", self._scheduler, exc)
+        self._checked_at = self._clock.now()
+        self._due_at = self._checked_at + delay
+
+    def _update(self) -> bool:
+        """Write the list if it needs to change. Return False if another process has changed it meanwhile."""
+        server = self._register.shard(self._scheduler)
+        key = list_key(self._scheduler)
+        cell = server.read(key)
+        listed = decode_jobs(cell.data, self._scheduler) if cell else set()
+        wanted = {name for name in listed - self._jobs if not self._is_gone(name)}.union(self._jobs)
+        if wanted == listed:
+            return True
+        data = encode_jobs(wanted)
+        if data is None:
+            warn_once(
+                log,
+                "%s: the names of %d jobs do not fit into the store's list of jobs, so `politics status` and `politics "
+                "pause` may miss some. Shorten the names, or divide the jobs among several schedulers",
+                self._scheduler,
+                len(wanted),
+            )
+            return True
+        return server.swap(key, data, cell.version if cell else None) is not None
+
+    def _is_gone(self, name: str) -> bool:
+        """Return whether another process's job was forgotten, or has no record. A live process would restore that."""
+        try:
+            record = look(self._register, name)
+        except (BadRecord, StoreUnavailable):  # it may be on another server
+            return False
+        return record is None or is_retired(record)
