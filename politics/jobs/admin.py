@@ -137,9 +137,16 @@ class JobAdmin:
 
     def cancel(self, job: int) -> bool:
         """Dead-letter a job, or return False if it has already finished. A running job is not interrupted."""
+        return self._cancel(c.id == job, c.state < JobState.DONE.sql)
+
+    def withdraw(self, job: int) -> bool:
+        """Dead-letter a job, or return False if it is running or has finished."""
+        return self._cancel(c.id == job, c.state < JobState.RUNNING.sql)
+
+    def _cancel(self, *which: ColumnElement[bool]) -> bool:
         error = f"canceled by {_user()}"
         changes = {"state": JobState.DEAD.sql, "until": null(), "ended_at": self._database.now, "error": error}
-        return bool(self._change(_batch_of_ids(c.id == job, c.state < JobState.DONE.sql), update(jobs).values(changes)))
+        return bool(self._change(_batch_of_ids(*which), update(jobs).values(changes)))
 
     def retry_dead(self, queue: str) -> Iterator[int]:
         """Retry all dead letters in a queue, yielding the size of each batch."""

@@ -8,6 +8,7 @@ import shlex
 import threading
 import traceback
 from collections.abc import Callable
+from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Self
 
@@ -30,6 +31,9 @@ log = logging.getLogger("politics")
 
 DEFER_SECONDS = 5.0
 """Upper bound on a job's first deferral, and on how long this process then skips similar jobs."""
+
+running_job: ContextVar[Job | None] = ContextVar("politics_job")
+"""The job whose `with` block the caller is in."""
 
 
 class Job:
@@ -64,6 +68,7 @@ class Job:
         self._result: str | None = None
         self._result_error: str | None = None
         self._settled, self._on, self._forked = False, None, fork_detector()
+        self._outer_job: Job | None = None
         renewer.add(lease)
 
     _on: UserConnection | None
@@ -107,7 +112,7 @@ class Job:
         """Allow another job with the same key to be enqueued while this one is still running.
 
         Call this before reading the job's input. Otherwise a later change to that input is missed, because the job
-        enqueued for it is dropped as a duplicate of this one.
+        enqueued for it is dropped as a duplicate of this one. Also call it before a job enqueues its own successor.
 
         Raises:
             JobLost: the lease has expired or the job was canceled.
@@ -188,11 +193,14 @@ class Job:
         self._renewer.remove(self._job_lease)
 
     def __enter__(self) -> Self:
+        self._outer_job = running_job.get(None)
+        running_job.set(self)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
+        running_job.set(self._outer_job)  # unlike `reset`, this also works if another thread entered the block
         handled = isinstance(error, Exception)
         if self._forked() or (self._settled and error is None):  # a forked child must not settle its parent's job
             return False

@@ -21,15 +21,15 @@ from election.validation import check_number
 from politics.jobs.admin import JobAdmin, QueueStats, sizes
 from politics.jobs.database import Database, Prepared
 from politics.jobs.errors import BadJob, JobLost
-from politics.jobs.job import Job
+from politics.jobs.job import Job, running_job
 from politics.jobs.lease_renewer import JobLease, JobLeaseRenewer
 from politics.jobs.notifier import ChangeNotifier
 from politics.jobs.scan_cursor import cooldown_seconds
 from politics.jobs.status import JobStatus, OnDead, newest_with_key, notify_dead, status
 from politics.jobs.tables import JobState
-from politics.jobs.transitions import Claimed, JobTable, Watermark, When
+from politics.jobs.transitions import Claimed, Enqueued, JobTable, Watermark, When
 from politics.jobs.user_connection import UserConnection, database_of
-from politics.jobs.validation import checked_key, checked_priority, checked_time, encoded
+from politics.jobs.validation import checked_key, checked_priority, checked_time, encoded, to_display_json
 
 log = logging.getLogger("politics")
 
@@ -132,6 +132,7 @@ class Queue:
             priority: higher priorities run first. Jobs of equal priority run oldest first.
             run_at: a timezone-aware `datetime`, or a `timedelta` from now. By default the job is due immediately.
             key: a deduplication key. While a job with this key is pending or running, its id is returned instead.
+                A warning is logged if that job has different data, or is the caller itself (see `Job.free_key`).
             retries: overrides the queue's `retries` for this job.
             on: an SQLAlchemy connection or session for the same database, or `django.db.connection`. The job is
                 enqueued as part of its transaction.
@@ -140,10 +141,34 @@ class Queue:
             BadJob: an argument is invalid or cannot be serialized.
             StoreUnavailable: the database did not respond. The job may have been enqueued; a `key` makes retrying safe.
         """
-        job = {"data": encoded(data), "priority": checked_priority(priority), "key": checked_key(key)}
+        text = encoded(data)
+        job = {"data": text, "priority": checked_priority(priority), "key": checked_key(key)}
         job["retries"] = self.retries if retries is None else retries
         self._check_same_database(on)
-        return self._job_table().put(job, checked_time(run_at), on)
+        enqueued = self._job_table().put(job, checked_time(run_at), on)
+        if key is not None:
+            self._warn_unless_duplicate(text, key, enqueued)
+        return enqueued.id
+
+    def _warn_unless_duplicate(self, data: str, key: str, enqueued: Enqueued) -> None:
+        """Warn if `key` has dropped work that the job with that key will not do."""
+        caller = running_job.get(None)
+        if caller is not None and (caller.id, caller.key) == (enqueued.id, key):
+            log.warning(
+                "%s: job %d tried to enqueue a job with its own key %r, so nothing was enqueued; "
+                "call job.free_key() first, or current_job().free_key() in a task",
+                self.name,
+                enqueued.id,
+                key,
+            )
+        elif not _is_same_data(data, enqueued.data):
+            log.warning(
+                "%s: nothing was enqueued, because the key %r belongs to job %d, which has a different task or data; "
+                "the caller gets that job's id and result. If both must run, give each its own key",
+                self.name,
+                key,
+                enqueued.id,
+            )
 
     def put_many(
         self, data: Iterable[Any], *, priority: int = 0, run_at: When = None, on: UserConnection | None = None
@@ -329,3 +354,8 @@ class Queue:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _is_same_data(one: str, other: str) -> bool:
+    """Compare encoded job data, ignoring the order of dictionary keys and keyword arguments."""
+    return one == other or to_display_json(one) == to_display_json(other)

@@ -103,6 +103,13 @@ class Claimed(NamedTuple):
     priority: int
 
 
+class Enqueued(NamedTuple):
+    """The job that stands for a `put`: the new one, or the one that already had its key."""
+
+    id: int
+    data: str
+
+
 class Watermark(NamedTuple):
     """A point in a queue's history, which separates existing jobs from later ones."""
 
@@ -142,7 +149,10 @@ class JobTable:
         self._insert = self._later.values(state=JobState.WAITING.sql)
         self._put, self._put_once = self._insert_statements(self._insert)
         same_key = and_(self._in_queue, c.key == bindparam("its_key", type_=Text), c.state < JobState.DONE.sql)
-        self._same_key = Prepared(select(c.id).where(same_key))
+        self._same_key = Prepared(select(c.id, c.data).where(same_key))
+        by_id = select(c.id, c.data).where(c.id == bindparam("job"))
+        self._by_id = Prepared(by_id)
+        self._by_id_locking = Prepared(by_id.with_for_update())
 
     def _prepare_claiming(self) -> Select[tuple[int]]:
         """Build the statements that claim and renew jobs. Return the query for the first waiting job."""
@@ -234,8 +244,8 @@ class JobTable:
             return literal(when.timestamp(), Double)
         return self._database.now + when.total_seconds()
 
-    def put(self, job: dict[str, Any], when: When, on: UserConnection | None) -> int:
-        """Enqueue a job and return its id. If its key is taken, return the existing job's id."""
+    def put(self, job: dict[str, Any], when: When, on: UserConnection | None) -> Enqueued:
+        """Enqueue a job and return it. If its key is taken, return the existing job instead."""
         put, once = (
             (self._put, self._put_once)
             if when is None
@@ -243,9 +253,20 @@ class JobTable:
         )
         while not (found := self._database.run(put if job["key"] is None else once, job, on)):
             if found := self._database.run(self._same_key, {"its_key": job["key"]}, on):
-                return int(found[0][0])  # otherwise the job with that key has just finished, so try again
+                return Enqueued(*found[0])  # otherwise the job with that key has just finished, so try again
         self._database.notify(self.queue, on)
-        return int(found[0][0])
+        enqueued = Enqueued(int(found[0][0]), job["data"])
+        if self._database.on_mysql and job["key"] is not None:
+            return self._read_back(enqueued, on)
+        return enqueued
+
+    def _read_back(self, job: Enqueued, on: UserConnection | None) -> Enqueued:
+        """Return the job as it is stored. MySQL's INSERT returns an id whether or not the key was taken."""
+        # The snapshot of the caller's transaction may predate the row. A locking read sees it, and the INSERT has
+        # already locked it.
+        query = self._by_id if on is None else self._by_id_locking
+        found = self._database.run(query, {"job": job.id}, on)
+        return Enqueued(*found[0]) if found else job
 
     def put_many(self, lines: IO[str], common: dict[str, Any], when: When, on: UserConnection | None) -> list[int]:
         """Atomically enqueue one keyless job per line and return their ids. `common` has the other column values."""
@@ -263,7 +284,7 @@ class JobTable:
             found = put(owned)
         else:
             lines.seek(0)
-            found = [self.put({"data": line[:-1], "key": None, **common}, when, on) for line in lines]
+            found = [self.put({"data": line[:-1], "key": None, **common}, when, on).id for line in lines]
         self._database.notify(self.queue, on)
         return found
 

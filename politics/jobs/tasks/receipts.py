@@ -19,6 +19,7 @@ from election.errors import BadStoreURL, StoreUnavailable
 from election.retries import retrying
 from election.stores.memcached.register import MemcachedRegister
 from election.stores.prefix import adapter_of
+from politics.jobs.admin import JobAdmin
 from politics.jobs.database import Database
 from politics.jobs.errors import NoResult
 from politics.jobs.status import JobStatus, read_job, status
@@ -111,6 +112,19 @@ class Receipt:
             StoreUnavailable: the database is unreachable.
         """
         return status(self._database, self.id)
+
+    def cancel(self) -> bool:
+        """Withdraw the job if it is waiting to start or to be retried, and return whether it was withdrawn.
+
+        As with `politics jobs cancel`, the job becomes a dead letter: its key is free, and `result` raises `NoResult`.
+        `on_dead` is not called. A job that is running or has finished is left alone.
+
+        Raises:
+            StoreUnavailable: the database did not respond. The job may have been withdrawn.
+        """
+        if read_job(self._database, self.id) is None:  # the id may come from a URL, and be too large for the database
+            return False
+        return JobAdmin(self._database).withdraw(int(self.id))
 
     def result(self, timeout: Duration | None = None) -> Any:
         """Wait for the job and return the task's result. Tuples become lists.

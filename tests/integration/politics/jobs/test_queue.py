@@ -137,6 +137,25 @@ def test_key_deduplicates_unfinished_jobs(queue: Queue) -> None:
     assert queue.put("e", key="k") == second
 
 
+def test_key_warns_only_when_it_drops_different_data(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
+    first = queue.put({"order": 7, "step": "invoice"}, key="order-7")
+    assert queue.put({"step": "invoice", "order": 7}, key="order-7") == first
+    assert "order-7" not in caplog.text
+    assert queue.put({"order": 7, "step": "ship"}, key="order-7") == first
+    assert "order-7" in caplog.text
+
+
+def test_key_warns_when_a_job_enqueues_itself(make: Make, caplog: pytest.LogCaptureFixture) -> None:
+    queue = make()
+    first = queue.put("poll", key="k")
+    job = taken(queue)
+    assert queue.put("poll", key="k") == first  # outside the block, this is an ordinary duplicate
+    assert "free_key" not in caplog.text
+    with job:
+        assert queue.put("poll", key="k") == first
+    assert "free_key" in caplog.text
+
+
 def test_free_key_allows_a_duplicate_while_the_job_runs(queue: Queue) -> None:
     first = queue.put("a", key="k")
     with taken(queue) as job:

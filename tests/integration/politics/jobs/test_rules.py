@@ -50,7 +50,7 @@ class Explorer:
         self.database.now = self.database.steady = literal(NOW, Double)
         self.table = JobTable(self.database, "q")
         job = {"data": "1", "priority": 0, "key": None, "retries": RETRIES}
-        self.job = self.table.put(job, None, None)
+        self.job = self.table.put(job, None, None).id
         self.write = Prepared(
             text("UPDATE politics_jobs SET state = :state, attempt = :attempt, failures = :failures, until = :until,"
                  " lease = 2, holder = 'x'")

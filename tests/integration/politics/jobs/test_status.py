@@ -1,14 +1,16 @@
 """Job status, progress and dead-letter notifications."""
 
+import contextlib
 import pickle
 import threading
 import uuid
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
-from politics.jobs import BadJob, DeadLetter, JobLost, Jobs, JobWorker, Queue, current_job
+from politics.jobs import BadJob, DeadLetter, JobLost, Jobs, JobWorker, NoResult, Queue, current_job
 from tests.integration.politics.jobs.conftest import Make
 from tests.integration.politics.jobs.test_queue import taken
 from tests.support.processes import python
@@ -135,6 +137,39 @@ def test_receipt_reports_progress(tmp_path: Path) -> None:
         receipt.result(DEADLINE)
     assert receipt.status().state == "done"
     assert jobs.find("other") is None
+
+
+def test_receipt_cancels_only_a_job_that_is_waiting(url: str) -> None:
+    with contextlib.closing(Jobs(url)) as jobs:
+        name = f"test {uuid.uuid4().hex}"
+        task = jobs.task(name="echo", queue=name)(lambda: 7)
+        waiting = task.later(key="k")
+        delayed = task.later(run_at=timedelta(hours=1))
+        assert (waiting.cancel(), delayed.cancel()) == (True, True)
+        assert not waiting.cancel()
+        with pytest.raises(NoResult, match="canceled"):
+            waiting.result(0)
+        started = task.later(key="k")
+        with taken(jobs.queue(name)) as job:
+            was_canceled = started.cancel()
+        assert (job.id, was_canceled) == (started.id, False)
+        assert not started.cancel()
+        assert started.status().state == "done"
+        assert not jobs.receipt(10**30).cancel()
+
+
+def test_async_task_that_enqueues_itself_is_told_to_free_its_key(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    jobs = Jobs(f"sqlite:///{tmp_path}/jobs.db")
+
+    @jobs.task
+    async def poll() -> None:
+        poll.later(key="poll")
+
+    with JobWorker(jobs):
+        poll.later(key="poll").result(DEADLINE)
+    assert "free_key" in caplog.text
 
 
 def test_jobs_are_pickled_by_name() -> None:
