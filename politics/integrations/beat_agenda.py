@@ -12,8 +12,11 @@ from typing import Any
 
 from election.durations import YEAR_SECONDS
 from politics.integrations.beat_record import Position, digest_of
+from politics.integrations.beat_rows import clock_at, first_unsaved_tick, is_row, saved_run
 
 log = logging.getLogger("politics")
+
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 RECHECK_MICROSECONDS = 10_000
 """How long to skip an entry that is not due but asks to be rechecked immediately, so that it cannot starve others."""
@@ -42,6 +45,7 @@ class BeatAgenda:
         self._entries: dict[str, Any] = {}  # by digest, in the order in which they are sent
         self._check_at: dict[str, int] = {}  # per entry, the earliest instant after the position that may be due
         self._queue: list[str] | None = None  # the unsent entries of the current batch
+        self._overdue: set[str] = set()  # the unsent entries that were already due when they were read
 
     def learn(self, found: Position | None) -> None:
         """Adopt the position from a lease record, unless ours is at least as far.
@@ -54,26 +58,48 @@ class BeatAgenda:
     def next(self, now: int) -> "Any | float":
         """Return the entry to send now, or else the seconds until one may be due.
 
-        The position advances even while nothing is due, so an entry that is added later has no missed ticks.
+        The position advances even while nothing is due, so an entry that is added later has no missed ticks. If it is
+        due as it stands, like a one-off task whose time has passed, it is sent once.
         """
         position = self.position = self.position or Position.first(now)
         if self._queue is None:
             self._read_entries()
             self._queue = self._unsent_in_batch(position)
         while not self._queue:
-            due = self._next_due(position)
+            due = self._next_due(position, now)
             if due is None or due > now:
                 self.position = position.passed(now)
                 return math.inf if due is None else (due - now) / 1e6
             position = self.position = position.begin(due, now, self._catch_up)
             self._queue = self._unsent_in_batch(position)
+            if self._queue and position.at > due:
+                self._warn_of_merged_ticks(position)
         return self._entries[self._queue[0]]
+
+    def _warn_of_merged_ticks(self, position: Position) -> None:
+        zone = self._scheduler.app.timezone
+        log.warning(
+            "the ticks from %s to %s are older than politics_catch_up: sending only one for each entry",
+            to_datetime(position.begun, zone).isoformat(timespec="seconds"),
+            to_datetime(position.at, zone).isoformat(timespec="seconds"),
+        )
+
+    def tick_of(self, entry: Any) -> datetime:
+        """Return the time of the tick that `next` returned, which is the same if another beat repeats it."""
+        assert self.position is not None
+        tick = to_datetime(self.position.at, UTC)
+        if is_row(entry) and digest_of(entry.name) in self._overdue:
+            return min(tick, first_unsaved_tick(entry))
+        return tick
 
     def sent(self) -> None:
         """Advance past the tick that `next` returned, once it has been sent."""
         assert self.position is not None
         assert self._queue is not None
-        self.position = self.position.sent(self._queue.pop(0))
+        digest = self._queue.pop(0)
+        self.position = self.position.sent(digest)
+        self._overdue.discard(digest)
+        self._check_at[digest] = self.position.at
 
     def reserved(self, entry: Any) -> None:
         """Replace the cached entry that has the same name."""
@@ -85,16 +111,23 @@ class BeatAgenda:
             self.start_over()
             self._entries = dict(sorted((digest_of(name), entry) for name, entry in entries.items()))
 
-    def _next_due(self, position: Position) -> int | None:
+    def _next_due(self, position: Position, now: int) -> int | None:
         """Return the earliest instant after the position at which an entry may be due, or None without entries."""
         self._read_entries()
         for digest, entry in self._entries.items():
-            if self._check_at.get(digest, position.at) <= position.at:
-                self._check_at[digest] = self._is_due(entry, position, position.at)[1]
+            is_new = digest not in self._check_at
+            if is_new or self._check_at[digest] <= position.at:
+                is_due, check_at = self._is_due(entry, position, position.at)
+                if is_new and is_due:  # the position has passed its tick, and `check_at` is for the one after that
+                    self._overdue.add(digest)
+                    check_at = max(now, position.at + 1)
+                self._check_at[digest] = check_at
         return min(self._check_at.values(), default=None)
 
     def _unsent_in_batch(self, position: Position) -> list[str]:
         """Return the digests of the unsent entries in the current batch."""
+        if position.begun == position.at:
+            return []
         return [
             digest
             for digest, entry in self._entries.items()
@@ -113,21 +146,35 @@ class BeatAgenda:
         except Exception:  # as in Celery, a broken schedule must not stop the others
             log.exception("cannot determine when %r is due", entry.name)
             due, wait = False, microseconds(self._scheduler.max_interval)
-        return bool(due), position.at + (wait if wait > 0 else 1 if due else RECHECK_MICROSECONDS)
+        if wait <= 0:
+            wait = 1 if due else RECHECK_MICROSECONDS
+        return bool(due), position.at + wait
 
     def _call_is_due(self, entry: Any, position: Position, sent: int) -> Any:
-        when, zone = entry.schedule, self._scheduler.app.timezone
-        entry.last_run_at = self._last_run(when, position.since, sent, zone)
-        before, when.nowfun = getattr(when, "nowfun", None), lambda: to_datetime(position.at, zone)
-        try:
+        zone = self._scheduler.app.timezone
+        if is_row(entry):
+            entry.last_run_at = self._last_run_of_row(entry, position)
+        else:
+            entry.last_run_at = self._last_run(entry.schedule, position.since, sent, zone)
+        with clock_at(entry, to_datetime(position.at, zone)):
             return self._scheduler.is_due(entry)
-        finally:
-            when.nowfun = before
+
+    def _last_run_of_row(self, entry: Any, position: Position) -> datetime:
+        """Return a row's last run, including runs that an older release has sent without saving them."""
+        last = saved_run(entry)
+        if to_instant(last) < position.saved and position.may_be_unsaved(to_instant(first_unsaved_tick(entry))):
+            return self._last_run(entry.schedule, to_instant(last), position.saved, self._scheduler.app.timezone)
+        return last
 
 
 def to_datetime(instant: int, zone: Any) -> datetime:
     """Convert Unix microseconds to a `datetime` in `zone`."""
-    return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=instant)).astimezone(zone)
+    return (EPOCH + timedelta(microseconds=instant)).astimezone(zone)
+
+
+def to_instant(moment: datetime) -> int:
+    """Convert an aware `datetime` to Unix microseconds."""
+    return (moment - EPOCH) // timedelta(microseconds=1)
 
 
 def microseconds(seconds: float) -> int:

@@ -7,6 +7,7 @@ bytes, then describes every entry:
     since_us          when the first beat started, which is the origin of all intervals
     begun_us, at_us   every tick up to `begun` has been sent. The ticks in (`begun`, `at`] are the *current batch*
     entry             within that batch, the entries with a digest up to this one have been sent
+    saved_us          every leader since this instant has saved each run in its row (see `beat_rows`)
 
 Instants are Unix microseconds on the sender's wall clock.
 
@@ -26,6 +27,9 @@ from typing import Any
 
 from election.record import MAX_NUMBER
 
+SAVE_DELAY_MICROSECONDS = 200_000_000
+"""How long version 0.4.0 may take to save a run in its row: Celery's three minutes, plus a margin."""
+
 
 @dataclass(frozen=True, slots=True)
 class Position:
@@ -35,6 +39,7 @@ class Position:
     begun: int
     at: int
     entry: str = ""
+    saved: int = 0
 
     @classmethod
     def first(cls, now: int) -> "Position":
@@ -51,11 +56,26 @@ class Position:
         if not all(type(number) is int and 0 <= number <= MAX_NUMBER for number in numbers):
             return None
         since, begun, at = numbers
-        return cls(since, begun, at, entry) if since <= begun <= at else None
+        if not since <= begun <= at:
+            return None
+        saved = note.get("saved_us")
+        if type(saved) is not int or not 0 <= saved <= begun:
+            saved = begun  # version 0.4.0 or earlier wrote this record
+        return cls(since, begun, at, entry, saved)
 
     def note(self) -> Mapping[str, Any]:
         """Return the position as a record's metadata."""
-        return {"since_us": self.since, "begun_us": self.begun, "at_us": self.at, "entry": self.entry}
+        return {
+            "since_us": self.since,
+            "begun_us": self.begun,
+            "at_us": self.at,
+            "entry": self.entry,
+            "saved_us": self.saved,
+        }
+
+    def may_be_unsaved(self, tick: int) -> bool:
+        """Return whether an older release has sent this tick, but may have stopped before saving it in its row."""
+        return self.saved - SAVE_DELAY_MICROSECONDS <= tick <= self.saved
 
     def covers(self, other: "Position") -> bool:
         """Return whether every tick that `other` counts as sent is also sent according to this position."""
@@ -68,7 +88,7 @@ class Position:
 
     def passed(self, now: int) -> "Position":
         """Return the position when the batch is finished and nothing is due up to `now`."""
-        return Position(self.since, max(self.at, now), max(self.at, now))
+        return replace(self, begun=max(self.at, now), at=max(self.at, now), entry="")
 
     def begin(self, due: int, now: int, catch_up: int) -> "Position":
         """Return the position at the start of the next batch.
@@ -81,7 +101,7 @@ class Position:
             now: the wall clock, not before `due`.
             catch_up: the catch-up window in microseconds.
         """
-        return Position(self.since, self.at, max(due, now - catch_up))
+        return replace(self, begun=self.at, at=max(due, now - catch_up), entry="")
 
 
 def last_of_interval(step: int, since: int, until: int) -> int:

@@ -10,7 +10,8 @@ Requires the `celery` extra. All app settings are optional:
 - `politics_catch_up`: missed ticks up to this many seconds old are all sent, and older ones are merged into one per
   entry. Defaults to three lease TTLs, and at least a minute.
 - `politics_beat_scheduler`: the scheduler that supplies the entries, such as `django`. Defaults to the app's
-  `beat_scheduler`, or else Celery's in-memory one. Its own last-run times are ignored; see `beat_record`.
+  `beat_scheduler`, or else Celery's in-memory one. Its own last-run times are ignored (see `beat_record`), except
+  django-celery-beat's (see `beat_rows`).
 """
 
 import contextlib
@@ -52,6 +53,7 @@ from election.rules import View
 from election.term import Note
 from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime
 from politics.integrations.beat_record import Position, last_of_interval
+from politics.integrations.beat_rows import forget_cached_rows, is_row, save_run
 from politics.runtime.time_limits import describe_stack
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
@@ -219,6 +221,7 @@ class LeaderScheduler(Scheduler):
         log.info("%s: this beat is the leader (fence %d)", term.name, term.fence)
         threading.Thread(target=self._watch, args=(term, threading.get_ident()), daemon=True).start()
         self._unwritten = False
+        forget_cached_rows(self._inner)
         self._agenda.start_over()
         self._warn_if_clock_lags()
         return term
@@ -318,15 +321,22 @@ class LeaderScheduler(Scheduler):
             term.check()
             position = self._agenda.position
             assert position is not None
-            if late := self._is_too_late(entry, position.at):
+            if self._is_too_late(entry, position.at):
                 log.info("%s: skipping %s, which is too late", term.name, entry.name)
             else:
-                self._apply(entry, producer, to_datetime(position.at, UTC))
+                self._apply(entry, producer, self._agenda.tick_of(entry))
                 log.info("%s: sent %s (%s)", term.name, entry.name, entry.task)
+                self._agenda.reserved(self._reserve(entry, to_datetime(position.at, UTC)))
             self._agenda.sent()
             self._unwritten = True
-        if not late:
-            self._agenda.reserved(self._inner.reserve(entry))
+
+    def _reserve(self, entry: Any, tick: datetime) -> Any:
+        """Tell the wrapped scheduler that an entry was sent, and return the updated entry."""
+        if not is_row(entry):
+            return self._inner.reserve(entry)
+        if isinstance(entry.schedule, solar):
+            tick += timedelta(seconds=1)  # a search from the event itself may find it again, microseconds later
+        return save_run(self._inner, entry, tick)
 
     def _apply(self, entry: Any, producer: Any, tick: datetime) -> None:
         """Publish a task. Its `politics_tick` header is the tick's time, which is the same for a duplicate.

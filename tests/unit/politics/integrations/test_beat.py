@@ -90,8 +90,16 @@ def test_invalid_metadata_is_ignored(change: dict[str, Any]) -> None:
     assert Position.read({}) is None
 
 
+def test_record_of_an_older_release_marks_its_recent_ticks_as_unsaved() -> None:
+    old = Position.read({"since_us": 0, "begun_us": NOON, "at_us": NOON, "entry": ""})
+    assert old
+    later = Position.read(old.passed(NOON + 3600 * SECOND).note())
+    assert later
+    assert [later.may_be_unsaved(NOON + seconds * SECOND) for seconds in (-3600, -180, 1)] == [False, True, False]
+
+
 def test_largest_position_fits_in_a_record() -> None:
-    position = Position(MAX_NUMBER, MAX_NUMBER, MAX_NUMBER, digest_of("x" * 1000))
+    position = Position(MAX_NUMBER, MAX_NUMBER, MAX_NUMBER, digest_of("x" * 1000), MAX_NUMBER)
     record = Record(
         MAX_NUMBER, "h" * 32, MAX_NUMBER, 3_600_000, State.HELD, "h" * MAX_HOST_LENGTH, 4_194_304, MAX_NUMBER
     )
@@ -136,7 +144,7 @@ def test_ticks_missed_during_a_handover_are_sent_in_order() -> None:
     assert [when - NOON for _, when in sent] == [n * SECOND for n in (15, 20, 30, 30, 40)]
 
 
-def test_ticks_older_than_catch_up_are_merged() -> None:
+def test_ticks_older_than_catch_up_are_merged(caplog: pytest.LogCaptureFixture) -> None:
     entries, position = {"a": 10, "b": 15, "rare": 86400}, Position.first(NOON)
     now = NOON + 3600 * SECOND
     beat, sent = agenda(entries, position, catch_up=30), []
@@ -147,6 +155,7 @@ def test_ticks_older_than_catch_up_are_merged() -> None:
         beat = agenda(entries, Position.read(beat.position.note()), catch_up=30)
     old = [name for name, age in sent if age == -30 * SECOND]
     assert sorted(old) == ["a", "b"]
+    assert "politics_catch_up" in caplog.text
     assert [age // SECOND for name, age in sent if name == "a" and age > -30 * SECOND] == [-20, -10, 0]
 
 

@@ -1,0 +1,77 @@
+"""Entries from django-celery-beat, which keeps each entry's last run in a database row that all beats share.
+
+The position in the lease record cannot describe such an entry. A row may be added when it is already due, and its
+interval counts from its own `start_time` or `last_run_at`. So the row decides whether it is due, as under plain beat,
+and the leader saves it after every send instead of every three minutes. The position still supplies the time, so that
+missed ticks are sent in order.
+"""
+
+import contextlib
+import sys
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+_MODULE = "django_celery_beat.schedulers"
+"""Looked up rather than imported, because importing it needs a configured Django project."""
+
+
+def is_row(entry: Any) -> bool:
+    """Return whether an entry comes from django-celery-beat."""
+    module = sys.modules.get(_MODULE)
+    return module is not None and isinstance(entry, module.ModelEntry)
+
+
+def forget_cached_rows(scheduler: Any) -> None:
+    """Make django-celery-beat's scheduler read its rows again. It does not notice the runs that another beat saves."""
+    module = sys.modules.get(_MODULE)
+    if module is not None and isinstance(scheduler, module.DatabaseScheduler):
+        scheduler._initial_read = True
+
+
+def saved_run(entry: Any) -> datetime:
+    """Return the time from which a row's schedule counts: its last run, or the substitute for it in a new row."""
+    return _in_utc(entry.model.last_run_at or entry.last_run_at)  # disabling a row clears its last run
+
+
+def first_unsaved_tick(entry: Any) -> datetime:
+    """Return the first tick after a row's saved run."""
+    last = saved_run(entry)
+    start = entry.model.start_time
+    if start is not None and last < _in_utc(start):
+        return _in_utc(entry.model.due_start_time(UTC))
+    local = last.astimezone(entry.schedule.tz)
+    with clock_at(entry, local):
+        tick: datetime = last + entry.schedule.remaining_estimate(local)
+    return tick
+
+
+def save_run(scheduler: Any, entry: Any, tick: datetime) -> Any:
+    """Save `tick` as a row's last run, and return the updated entry."""
+    with clock_at(entry, tick):
+        updated = scheduler.reserve(entry)
+    scheduler.sync()
+    return updated
+
+
+@contextlib.contextmanager
+def clock_at(entry: Any, now: datetime) -> Iterator[None]:
+    """Make an entry of any scheduler, and its schedule, see `now` as the current time."""
+    when = entry.schedule
+    with contextlib.ExitStack() as stack:
+        stack.callback(setattr, when, "nowfun", getattr(when, "nowfun", None))
+        when.nowfun = lambda: now
+        if is_row(entry):  # it has a second clock, for `start_time`, `expires` and `last_run_at`
+            row_now = now
+            if entry._default_now().tzinfo is None:  # DJANGO_CELERY_BEAT_TZ_AWARE is off
+                row_now = now.astimezone(UTC).replace(tzinfo=None)
+            entry._default_now = lambda: row_now
+            stack.callback(delattr, entry, "_default_now")
+        yield
+
+
+def _in_utc(moment: datetime) -> datetime:
+    """Convert a row's time to UTC. Like Celery, assume that a naive time is in UTC already."""
+    if moment.tzinfo is None:
+        return moment.replace(tzinfo=UTC)
+    return moment.astimezone(UTC)

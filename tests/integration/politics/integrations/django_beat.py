@@ -1,0 +1,156 @@
+"""Run django-celery-beat on a fake clock, alone and under `LeaderScheduler`, and print what each run sends.
+
+This is a program because Django's settings are global. Its argument is `aware` or `naive`, for Django's `USE_TZ`.
+"""
+
+import json
+import sys
+import uuid
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import django
+import time_machine
+from celery import Celery
+from celery.signals import before_task_publish
+from django.apps import apps
+from django.conf import settings
+from django.db import connection
+from django.utils import timezone
+from django.utils.module_loading import import_string
+
+from politics.integrations.beat_agenda import BeatAgenda, to_instant
+from politics.integrations.beat_record import Position
+from politics.integrations.celery import LeaderScheduler, last_run
+
+START = datetime(2026, 3, 15, 23, 45, 20, tzinfo=UTC)
+MINUTE = timedelta(minutes=1)
+STEP = MINUTE + timedelta(milliseconds=10)
+"""A little over a minute, because plain beat counts an interval from the moment at which it last sent it."""
+STEPS = 30
+
+
+def model(name: str) -> Any:
+    return apps.get_model("django_celery_beat", name)
+
+
+def add_tasks(prefix: str) -> None:
+    """Add every kind of task, with times relative to now."""
+    now = timezone.now()
+
+    def add(name: str, **fields: Any) -> None:
+        model("PeriodicTask").objects.create(name=f"{prefix} {name}", task=f"{prefix} {name}", **fields)
+
+    interval = model("IntervalSchedule").objects.create(every=7, period="minutes")
+    add("interval", interval=interval)
+    add("interval that ran recently", interval=interval, last_run_at=now - 3 * MINUTE)
+    add("interval that is overdue", interval=interval, last_run_at=now - 100 * MINUTE)
+    add("interval that starts later", interval=interval, start_time=now + 3.5 * MINUTE)
+    add("interval that has started", interval=interval, start_time=now - 2 * MINUTE)
+    add("interval that expires", interval=interval, expires=now + 10 * MINUTE)
+    add("interval that runs once", interval=interval, one_off=True)
+    crontab = model("CrontabSchedule").objects.create(minute="*/5")
+    add("crontab", crontab=crontab)
+    add("crontab that is overdue", crontab=crontab, last_run_at=now - 100 * MINUTE)
+    add("crontab that runs once", crontab=crontab, one_off=True)
+    if settings.USE_TZ:
+        add("crontab in India", crontab=model("CrontabSchedule").objects.create(minute="35", timezone="Asia/Kolkata"))
+    for name, minutes in {"long ago": -1000, "just now": -0.01, "later": 8.5}.items():
+        clocked = model("ClockedSchedule").objects.create(clocked_time=now + minutes * MINUTE)
+        add(f"clocked {name}", clocked=clocked, one_off=True)
+    sunset, _ = model("SolarSchedule").objects.get_or_create(event="sunset", latitude=30, longitude=-89)
+    add("solar", solar=sunset)
+
+
+def simulate(make_beats: Callable[[Any], list[Any]]) -> dict[str, list[int]]:
+    """Return the steps at which each task is sent. The beats take turns, and all start at the beginning."""
+    app = Celery("shop", broker="memory://")
+    app.conf.update(
+        timezone="Europe/Berlin" if settings.USE_TZ else "UTC",
+        result_expires=None,
+        beat_max_loop_interval=0.0001,  # `LeaderScheduler.tick` waits this long in real time
+        politics_store=f"memory://{uuid.uuid4().hex}",
+        politics_beat_scheduler="django",
+        politics_lease_ttl=600,
+    )
+    sent: dict[str, list[int]] = {}
+    step = 0
+
+    def record(sender: str, **_: object) -> None:
+        sent.setdefault(sender, []).append(step)
+
+    before_task_publish.connect(record)
+    with time_machine.travel(START, tick=False) as clock:
+        model("PeriodicTask").objects.all().delete()
+        add_tasks("first")
+        beats = make_beats(app)
+        leader = beats[0]
+        for step in range(STEPS):
+            clock.move_to(START + step * STEP)
+            if step == 2:
+                add_tasks("added")
+            if (successor := beats[step * len(beats) // STEPS]) is not leader:
+                leader._hand_over()  # unlike `close`, this saves nothing, as in a crash
+                leader = successor
+            for _ in range(3):  # a beat may need a tick to notice a change
+                clock.shift(timedelta(microseconds=1000))
+                send_all(leader, lambda: sum(map(len, sent.values())))
+        for beat in beats:
+            beat.close()
+    before_task_publish.disconnect(record)
+    return sent
+
+
+def send_all(beat: Any, count_sent: Callable[[], int]) -> None:
+    """Tick until a tick sends nothing."""
+    before = None
+    while before != count_sent():
+        before = count_sent()
+        beat.tick()
+
+
+def take_over_from_old_release(scheduler: Any) -> dict[str, str]:
+    """Return the tick that each task is sent for, after a leader that had not saved its last runs."""
+    with time_machine.travel(START, tick=False):
+        model("PeriodicTask").objects.all().delete()
+        crontab = model("CrontabSchedule").objects.create(minute="*/5")
+        for name, minutes in {"sent but not saved": 5, "overdue": 100}.items():
+            last = timezone.now() - minutes * MINUTE
+            model("PeriodicTask").objects.create(name=name, task=name, crontab=crontab, last_run_at=last)
+        app = Celery("shop")
+        app.conf.result_expires = None
+        agenda = BeatAgenda(scheduler(app), last_run, 60.0)
+        now = to_instant(START)
+        agenda.learn(Position.read({"since_us": 0, "begun_us": now, "at_us": now, "entry": ""}))
+        ticks = {}
+        while not isinstance(entry := agenda.next(now + 1), float):
+            ticks[entry.name] = agenda.tick_of(entry).isoformat()
+            agenda.sent()
+    return ticks
+
+
+def main() -> None:
+    is_aware = sys.argv[1] == "aware"
+    settings.configure(
+        USE_TZ=is_aware,
+        DJANGO_CELERY_BEAT_TZ_AWARE=is_aware,
+        TIME_ZONE="UTC",
+        INSTALLED_APPS=["django_celery_beat"],
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    )
+    django.setup()
+    with connection.schema_editor() as editor:  # much faster than the migrations
+        for table in apps.get_models():
+            editor.create_model(table)
+    plain = import_string("django_celery_beat.schedulers.DatabaseScheduler")
+    results = {
+        "plain": simulate(lambda app: [plain(app)]),
+        "ours": simulate(lambda app: [LeaderScheduler(app) for _ in range(5)]),
+        "upgrade": take_over_from_old_release(plain),
+    }
+    print(json.dumps(results))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,20 @@
+"""`LeaderScheduler` against django-celery-beat's own scheduler. The simulation is in `django_beat`."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+
+@pytest.mark.parametrize("times", ["aware", "naive"])
+def test_beats_that_take_turns_send_what_plain_beat_sends(times: str) -> None:
+    command = [sys.executable, "-m", f"{__package__}.django_beat", times]
+    finished = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert finished.returncode == 0, finished.stderr
+    assert "Traceback" not in finished.stderr
+    sent = json.loads(finished.stdout)
+    assert sent["ours"] == sent["plain"]
+    assert sent["ours"]["added clocked just now"] == [2]
+    assert sent["ours"]["first solar"] == [20]
+    assert sent["upgrade"] == {"overdue": "2026-03-15T22:10:00+00:00"}
