@@ -8,7 +8,6 @@ import inspect
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from election.clock import SystemClock
@@ -17,7 +16,7 @@ from election.errors import ElectionError, StoreUnavailable
 from election.retries import LogThrottle, OutageTracker
 from politics.jobs.admin import queues_with_waiting_jobs
 from politics.jobs.errors import BadJob, ObjectGone
-from politics.jobs.job import Job
+from politics.jobs.job import Job, running_job
 from politics.jobs.notifier import ChangeNotifier
 from politics.jobs.tasks.calls import task_marker
 from politics.jobs.tasks.jobs import Jobs, TaskCall
@@ -38,8 +37,6 @@ MAX_UNKNOWN_TASK_ATTEMPTS = 200
 """Attempts (about a day's worth) before a job with an unknown task or arguments is dead-lettered. During a deployment,
 old workers claim calls that only new workers understand."""
 
-_current: ContextVar[Job] = ContextVar("politics_job")
-
 
 def current_job() -> Job:
     """Return the job that the current task is running for. Its `attempt` can be used as a fencing token.
@@ -47,7 +44,10 @@ def current_job() -> Job:
     Raises:
         LookupError: the task was called directly, not by a worker.
     """
-    return _current.get()
+    job = running_job.get(None)
+    if job is None:
+        raise LookupError("There is no current job. Call the task with later(), so that a worker runs it")
+    return job
 
 
 class JobResult(NamedTuple):
@@ -254,13 +254,12 @@ class JobRun(Run):
                     log.warning("%r cannot start here: leaving it and similar jobs to other workers: %s", job, why)
                 job.put_off(why, "" if gone else task_marker(job.data))
                 return
-            token, help_token = _current.set(job), start_awaited_job.set(self._start_awaited_job)
+            help_token = start_awaited_job.set(self._start_awaited_job)
             try:
                 work, label = functools.partial(self._call, call, job, report), f"job {job.id}"
                 if not (done := self._settle(job, self._supervisor.call(work, None, label))):
                     return
             finally:
-                _current.reset(token)
                 start_awaited_job.reset(help_token)
         report()
 
