@@ -19,6 +19,7 @@ from election.errors import BadStoreURL
 from election.register import Register, public_urls
 from election.runtime.forks import no_fork
 from election.runtime.loggers import warn_once
+from election.stores.application_urls import own_scheme, with_own_options
 from election.stores.install_hints import check_versions, install_command
 from election.stores.passwords import describe_url_error as describe_url_error
 from election.stores.passwords import redacted as redacted
@@ -81,22 +82,13 @@ ADAPTERS = {
 The module's `connect(parts, options)` takes the result of `urlsplit` and returns a register. It removes the options it
 recognizes from `options`, and raises ValueError for an invalid URL.
 """
-SCHEME_ALIASES = {
-    "valkey": "redis",
-    "valkeys": "rediss",
-    "valkey+sentinel": "redis+sentinel",
-    "valkeys+sentinel": "rediss+sentinel",
-    "postgresql+psycopg": "postgresql",
-    "postgresql+psycopg2": "postgresql",
-    "postgresql+asyncpg": "postgresql",
-    "mysql+pymysql": "mysql",
-    "mysql+mysqldb": "mysql",
-    "mariadb+pymysql": "mysql",
-}
-"""Valkey's and SQLAlchemy's names for the schemes above."""
 HOSTLESS_SCHEMES = {"sqlite", "memory", "redis+unix", "kubernetes"}
 ADAPTERS_WITH_EXTRA = {"postgresql", "mysql", "redis", "etcd", "zookeeper", "kubernetes"}
 """Adapters with optional dependencies, installed by the extra of the same name."""
+CELERY_SENTINEL_HINT = (
+    "Celery's sentinel:// does not name the master. Use redis+sentinel://:password@a,b,c/mymaster/0, with the "
+    "Sentinels' addresses and the master_name from broker_transport_options"
+)
 
 _urls: dict[int, tuple[str, int | None]] = {}  # by `id`: a custom register may be unhashable
 """The URL each register was opened from, and its server index (None for the whole store)."""
@@ -124,6 +116,8 @@ def open_register(url: str) -> Register:
     | `kubernetes://[namespace]` | Lease objects; options `kubeconfig`, `context`, `announce` |
     | `sqlite:///path` | a relative path or `~`; `sqlite:////path` is absolute |
     | `memory://` | this process only |
+
+    The URL of an application's own client works too, such as `postgresql+asyncpg://…?ssl=require` or `unix:///path`.
 
     Args:
         url: The store URL. Network stores accept `?timeout=`, in seconds per response (default 0.5 to 2). All stores
@@ -156,6 +150,8 @@ def open_register(url: str) -> Register:
             f"ignoring the path {path} in {redacted(url)!r}: all clients of a memcached share the same groups. "
             "To separate environments, use ?prefix=NAME",
         )
+    if module == "sqlite":  # callers recognize a local store by this scheme, without a driver
+        url = f"sqlite:{_split_scheme(strip_quotes(url))[1]}"
     _remember_url(register, url)
     return register
 
@@ -205,15 +201,15 @@ def _split(url: str) -> SplitResult:
     text = strip_quotes(url)
     scheme, rest = _split_scheme(text)
     if scheme in ADAPTERS and scheme not in HOSTLESS_SCHEMES:
-        return split_url(f"{scheme}:{rest}")
-    return urlsplit(text)
+        return with_own_options(split_url(f"{scheme}:{rest}"))
+    parts = urlsplit(text)
+    return with_own_options(parts._replace(scheme=own_scheme(parts.scheme)))
 
 
 def _split_scheme(text: str) -> tuple[str, str]:
     """Return a URL's scheme, with aliases resolved, and the text after its colon."""
     raw, _, rest = text.partition(":")
-    scheme = raw.strip().lower()
-    return SCHEME_ALIASES.get(scheme, scheme), rest
+    return own_scheme(raw.strip().lower()), rest
 
 
 def store_kind(register: Register) -> str:
@@ -237,8 +233,10 @@ def _open_server(url: str, index: int) -> Register:
 
 
 def _invalid_url(url: object, exc: Exception) -> BadStoreURL:
-    message = f"Invalid store URL {redacted(url)!r}: {describe_url_error(url, exc)}"
     scheme, rest = _split_scheme(strip_quotes(url) if isinstance(url, str) else "")
+    if scheme == "sentinel":
+        return BadStoreURL(f"Invalid store URL {redacted(url)!r}: {CELERY_SENTINEL_HINT}")
+    message = f"Invalid store URL {redacted(url)!r}: {describe_url_error(url, exc)}"
     if scheme not in ADAPTERS or not rest:
         message += f". Supported: {', '.join(EXAMPLE_URLS.values())}"
     elif scheme in EXAMPLE_URLS:

@@ -33,6 +33,7 @@ from sqlalchemy.sql.elements import ColumnElement
 
 from election.errors import BadStoreURL, StoreUnavailable, StoreUnusable
 from election.stores import describe_url_error, redacted
+from election.stores.application_urls import own_scheme, with_own_options
 from election.stores.install_hints import install_command
 from election.stores.placeholders import check_path
 from election.stores.sqlite.register import check_sqlite_version
@@ -80,8 +81,7 @@ class Database:
     def __init__(self, url: str, *, create: bool = True) -> None:
         self.url, self._create, self._unredacted_url = redacted(url), create, url
         text = strip_quotes(url) if isinstance(url, str) else ""
-        # SQLAlchemy URLs may add a driver, as in postgresql+psycopg.
-        kind = text.partition(":")[0].partition("+")[0].strip().lower()
+        kind = own_scheme(text.partition(":")[0].strip().lower()).partition("+")[0]
         self.on_postgresql = kind in ("postgresql", "postgres")
         self.on_mysql = kind in ("mysql", "mariadb")
         self._connections: SQLiteFile | DatabaseServer
@@ -89,12 +89,13 @@ class Database:
             if self.on_postgresql:
                 from politics.jobs.postgresql import PostgreSQLServer  # psycopg is optional
 
-                self._connections = PostgreSQLServer(split_url(text))
+                self._connections = PostgreSQLServer(with_own_options(split_url(text)))
                 self.now = self.steady = func.extract("epoch", func.statement_timestamp()).cast(Double)
             elif self.on_mysql:
                 from politics.jobs.mysql import NOW, MySQLServer
 
-                self._connections, self.now, self.steady = MySQLServer(split_url(text)), NOW, NOW
+                self._connections = MySQLServer(with_own_options(split_url(text)))
+                self.now = self.steady = NOW
             elif kind == "sqlite" and len((parts := urlsplit(text)).path) > 1 and not (parts.netloc or parts.query):
                 check_sqlite_version()
                 check_path(parts.path[1:])

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from typing import Any
-from urllib.parse import SplitResult, parse_qsl, urlencode
+from urllib.parse import SplitResult, parse_qsl, quote, urlencode
 
 from sqlalchemy import Connection, func, select
 
@@ -37,15 +37,15 @@ class PostgreSQLServer(DatabaseServer):
     """
 
     def __init__(self, parts: SplitResult) -> None:
-        self._url_options = {
-            {"timeout": "connect_timeout"}.get(name, name): value for name, value in parse_qsl(parts.query)
-        }
+        fields = parse_qsl(parts.query.replace("+", "%2B"))  # in a libpq URL, a plus sign is not a space
+        self._url_options = {{"timeout": "connect_timeout"}.get(name, name): value for name, value in fields}
         self._url_options.pop("durable", None)  # applies only to leases
         seconds = float(self._url_options.pop("connect_timeout", LOCK_TIMEOUT_SECONDS))
         # Detect a dead host or network.
         keepalives = {"keepalives_idle": 5, "keepalives_interval": 2, "keepalives_count": 3, "tcp_user_timeout": 10_000}
         super().__init__("postgresql+psycopg", seconds, self._url_options)
-        self._conninfo = f"postgresql://{parts.netloc}{parts.path}?{urlencode({**keepalives, **self._url_options})}"
+        query = urlencode({**keepalives, **self._url_options}, quote_via=quote)
+        self._conninfo = f"postgresql://{parts.netloc}{parts.path}?{query}"
         parse(self._conninfo)
         self._statement_timeout, self._extra_options = max(LOCK_TIMEOUT_SECONDS, seconds), dict[str, str]()
 

@@ -62,6 +62,8 @@ class Sentinels:
                     return host.decode(), int(port)
         except exceptions.AuthenticationError as exc:
             hint = "set the Sentinels' own credentials with sentinel_password= and sentinel_username="
+            if " " in str(self._overrides["password"]):
+                hint = "a + in sentinel_password= is read as a space. Write it as %2B"
             raise unavailable(where, f"{exc} ({hint})", permanent=True) from exc
         except ERRORS as exc:
             raise translate_error(where, exc, responded=self._master is not None) from exc
