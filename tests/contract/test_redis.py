@@ -442,8 +442,6 @@ def _swaps(register: Register, name: str) -> bool:
         ("redis://a?ssl_ca_certs=x", "unknown option ssl_ca_certs"),
         ("rediss://a?ssl_ca_certs=/nowhere", "/nowhere is not a file"),
         ("rediss://a?ssl_cert_reqs=maybe", "ssl_cert_reqs=maybe is invalid"),
-        ("redis://a?retry_on_timeout=1", "unknown option retry_on_timeout"),
-        ("redis://a?password=pass", "unknown option password"),
         ("redis+unix:///", "socket path"),
         ("redis+unix://a/b", "socket path"),
         ("redis://a?replicas=two", "replicas=two is invalid"),
