@@ -15,7 +15,7 @@ from politics.sharing.consumer import CoordinatorInfo
 from politics.sharing.progress import Progress, decode_progress
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import CRASHES
-from politics.worker.slots import ERROR, FAILURES, SUCCEEDED
+from politics.worker.slots import DROPPED, ERROR, FAILURES, INTERRUPTIONS, SUCCEEDED, Failures
 
 # Metadata keys in the lease record. They are shared with older versions and must not change.
 COORDINATOR_KEY = "dealer"
@@ -26,8 +26,17 @@ ITEM_COUNT_KEY = "n"
 """The number of items. Version 0.2.0 does not write it."""
 WAIT_KEY = "wait"
 """Present from the end of an unfinished round until a leader has waited for that round's sessions to expire."""
+FAILED_KEY = "bad"
+"""Present once an item of the round has failed for good, so that the round also fails under the next leader."""
 MAX_METADATA_CHARS = 590
 """Metadata of this length fits into any record."""
+OMITTED_FOR_SPACE = (
+    ("skipped", "due", ERROR),
+    (INTERRUPTIONS, DROPPED, FAILURES, SUCCEEDED),
+    (EXTRA_HOSTS_KEY,),
+    (CRASHES, "errors"),
+)
+"""The keys that longer metadata loses, in this order, until it fits."""
 
 
 class ItemMetadata:
@@ -46,6 +55,7 @@ class ItemMetadata:
         *,
         lost: bool = False,
         must_wait: bool = False,
+        has_failed: bool = False,
     ) -> None:
         self._inner, self._address, self._size = inner, address, size
         self.start, self.lost = progress, lost
@@ -54,6 +64,12 @@ class ItemMetadata:
         """Whether consumers may still hold items of an earlier round. The leader clears it after a session timeout."""
         self.progress: Callable[[], list[Any]] = progress.encode
         """Returns the current encoded progress. Replaced once the coordinator exists."""
+        self.has_failed = has_failed
+        """Whether an item failed for good under an earlier leader."""
+        self.error: Callable[[], str] = str
+        """Returns why an item has failed for good under this leader, if one has. Replaced like `progress`."""
+        self.retries: Callable[[], Failures] = Failures
+        """Returns the failures of an item that is being retried, and so holds up the round. Replaced likewise."""
 
     def around(self, inner: Note) -> ItemMetadata:
         """Return the same progress with other metadata for the iteration or tick."""
@@ -67,14 +83,17 @@ class ItemMetadata:
         note = {**metadata_at(self._inner, now), **address_fields, PROGRESS_KEY: progress, ITEM_COUNT_KEY: self._size}
         if self.must_wait:
             note[WAIT_KEY] = 1
+        if self.has_failed or self.error():  # after `progress`, which must never show a failed item without this
+            note[FAILED_KEY] = 1
+        retries = self.retries()
+        if retries.count > note.get(FAILURES, 0):
+            note |= retries.note()
         if len(str(note)) > MAX_METADATA_CHARS:
-            for key in ("skipped", "due", FAILURES, ERROR, SUCCEEDED):
-                note.pop(key, None)
             note[PROGRESS_KEY] = progress[:3]
-        if len(str(note)) > MAX_METADATA_CHARS:
-            note.pop(EXTRA_HOSTS_KEY, None)
-        if len(str(note)) > MAX_METADATA_CHARS:
-            for key in (CRASHES, "errors"):
+        for keys in OMITTED_FOR_SPACE:
+            if len(str(note)) <= MAX_METADATA_CHARS:
+                break
+            for key in keys:
                 note.pop(key, None)
         return note
 
@@ -118,6 +137,7 @@ class ItemAgenda:
         self._record_is_current = False
         self._open_round: int | None = None  # the round that the last leader was running
         self._must_wait = False  # whether a round before that has ended unfinished
+        self._has_failed = False  # whether an item of the `_known` round has failed for good
         self.note: ItemMetadata | None = None
         """The metadata of the current round, or None if the round is skipped."""
 
@@ -139,6 +159,7 @@ class ItemAgenda:
             self._known = None
         elif progress := decode_progress(record.note.get(PROGRESS_KEY)):
             self._known = _round_number(record), progress
+            self._has_failed = FAILED_KEY in record.note
         if record.state is State.HELD:
             self._on_leader(
                 CoordinatorInfo(
@@ -210,7 +231,10 @@ class ItemAgenda:
             start = replace(start, assigned=max(self._size, start.assigned), free=())
         elif not inner.takeover:
             start = Progress()
-        note = ItemMetadata(inner.note, self._address, start, self._size, lost=lost, must_wait=must_wait)
+        has_failed = self._has_failed and inner.takeover and known is not None
+        note = ItemMetadata(
+            inner.note, self._address, start, self._size, lost=lost, must_wait=must_wait, has_failed=has_failed
+        )
         return replace(inner, state=inner, note=note)
 
 

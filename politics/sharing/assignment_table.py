@@ -127,6 +127,10 @@ class AssignmentTable:
         self.size, self.sessions = size, dict[str, Session]()
         self.returns: list[ReturnedItem] = []
         """Items that came back unfinished. The reader clears the list."""
+        self.error = ""
+        """Why the first item that counts as done without having succeeded has failed. Empty if there is none."""
+        self._last_errors: dict[int, str] = {}
+        """The last error of each item that has failed and will be reassigned."""
         self.fence, self._timeout, self._reassign = fence, timeout, reassign
         self._mark, self._done, self._assigned = progress.mark, progress.done, progress.assigned
         self._free: dict[int, Availability] = {}
@@ -147,6 +151,10 @@ class AssignmentTable:
     def in_doubt(self) -> int:
         """The number of items in doubt."""
         return len(self._in_doubt)
+
+    def longest_streak(self) -> tuple[int, str]:
+        """Return the most failures of an item that is still being retried, and its last error."""
+        return max(((self._failures[number], error) for number, error in self._last_errors.items()), default=(0, ""))
 
     @property
     def out_of_fences(self) -> bool:
@@ -213,11 +221,10 @@ class AssignmentTable:
                 if (crashes := self._crash_counts[number]) < self._max_crashes:
                     self._return_item(number, f"{session.worker} {reason}", Availability(now))
                 else:
-                    self.returns.append(ReturnedItem(number, f"its process crashed {crashes} times", reassign=False))
-                    self._finish(number)
+                    self._give_up(number, f"its process crashed {crashes} times")
 
-    def end(self, consumer: str, number: int, fence: int, outcome: ItemOutcome, now: float) -> None:
-        """Record the outcome of an item. Idempotent.
+    def end(self, consumer: str, number: int, fence: int, outcome: ItemOutcome, now: float, error: str = "") -> None:
+        """Record the outcome of an item. Idempotent. An item that is DONE with an `error` has failed for good.
 
         Completed work counts even after its session has ended, unless another consumer now holds the item. For an item
         in doubt it counts only when the doubt ends, because another consumer may still claim the item.
@@ -227,12 +234,17 @@ class AssignmentTable:
         if session and held:
             del session.fences[number]
             if outcome is ItemOutcome.FAILED:
-                self.fail(number, f"its work failed on {session.worker}", now, consumer)
+                reason = f"its work failed on {session.worker}"
+                self._last_errors[number] = _describe(number, error or reason)
+                self.fail(number, reason, now, consumer)
             elif outcome is ItemOutcome.UNTOUCHED:
                 self._free[number] = Availability(now)
                 self.returns.append(ReturnedItem(number, "", reassign=True))
             elif outcome is ItemOutcome.INTERRUPTED:
                 self._return_item(number, f"its work was interrupted on {session.worker}", Availability(now))
+        counts = held or number in self._free or number in self._in_doubt
+        if outcome is ItemOutcome.DONE and error and counts:
+            self.error = self.error or _describe(number, error)
         if outcome is ItemOutcome.DONE and (held or number in self._free):
             self._finish(number)
         elif outcome is ItemOutcome.DONE and number in self._in_doubt:
@@ -305,14 +317,24 @@ class AssignmentTable:
         return min(times, default=math.inf)
 
     def _return_item(self, number: int, reason: str, free: Availability) -> None:
-        self.returns.append(ReturnedItem(number, reason, self._reassign))
         if self._reassign:
+            self.returns.append(ReturnedItem(number, reason, reassign=True))
             self._free[number] = free
         else:
-            self._finish(number)
+            self._give_up(number, reason)
+
+    def _give_up(self, number: int, reason: str) -> None:
+        self.returns.append(ReturnedItem(number, reason, reassign=False))
+        self.error = self.error or _describe(number, reason)
+        self._finish(number)
 
     def _finish(self, number: int) -> None:
+        self._last_errors.pop(number, None)
         self._free.pop(number, None)
         self._done |= 1 << (number - self._mark)
         passed = (~self._done & (self._done + 1)).bit_length() - 1
         self._mark, self._done = self._mark + passed, self._done >> passed
+
+
+def _describe(number: int, error: str) -> str:
+    return f"bucket {number}: {error}"

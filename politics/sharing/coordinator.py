@@ -20,6 +20,7 @@ from election.term import LeaseTerm
 from politics.peers.peer import normalize_hostname
 from politics.sharing.assignment_table import AssignmentTable, ItemAssignment, ItemOutcome, ReturnedItem, Session
 from politics.sharing.progress import WINDOW_ITEMS
+from politics.worker.slots import MAX_ERROR_BYTES, Failures, first_line
 
 FinishedItems = Sequence[tuple[int, int, str, str | None]]
 """The number, fencing token, `ItemOutcome` and result of each finished item."""
@@ -92,6 +93,17 @@ class Coordinator:
         """Return the encoded progress for the record."""
         with self._lock:
             return self._table.progress(self._own).encode()
+
+    def item_error(self) -> str:
+        """Return why an item has failed for good, or an empty string if none has."""
+        with self._lock:
+            return self._table.error
+
+    def retries(self) -> Failures:
+        """Return the failures of the unfinished item that has failed most often."""
+        with self._lock:
+            count, error = self._table.longest_streak()
+        return Failures(count, first_line(error, MAX_ERROR_BYTES))
 
     def run(self) -> None:
         """Block until all items are done or the lease ends.
@@ -234,8 +246,9 @@ class Coordinator:
 
     def _apply_outcomes(self, consumer: str, finished: FinishedItems) -> None:
         with self._lock:
-            for number, fence, outcome, _ in finished:
-                self._table.end(consumer, number, fence, ItemOutcome(outcome), self._clock.now())
+            for number, fence, outcome, result in finished:
+                error = first_line(result, MAX_ERROR_BYTES) if isinstance(result, str) else ""
+                self._table.end(consumer, number, fence, ItemOutcome(outcome), self._clock.now(), error)
                 self._count_change()  # under the same lock, so that the final write in `run` includes it
 
     def _count_change(self) -> int:

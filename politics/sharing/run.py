@@ -41,6 +41,10 @@ BUCKET_EVENT_KINDS = {
 MAX_WORKERS_IN_WARNING = 10
 
 
+class BucketFailed(Exception):
+    """Ends a round in which a bucket has failed for good. The worker that ran the bucket has logged the traceback."""
+
+
 class BucketWorker(Worker, Protocol):
     """The settings that a run reads from its `StaticQueueWorker`."""
 
@@ -63,6 +67,7 @@ class SharedRun(TokenRun):
         dependencies: as for `TokenRun`.
     """
 
+    delegates_work = True
     network: Callable[[Endpoint, Clock, LeasePolicy], Network] = Network
     """Creates the networking. Tests substitute an in-memory version."""
 
@@ -176,6 +181,8 @@ class SharedRun(TokenRun):
             clock=self._clock,
             on_returned=lambda returns: self._report_returned_buckets(returns, term),
         )
+        note.error = coordinator.item_error
+        note.retries = coordinator.retries
         note.progress = coordinator.progress
         self._endpoint.coordinator = coordinator
         self._consumer.follow(CoordinatorInfo(self._network.address, lead.fence, term.iteration))
@@ -187,6 +194,8 @@ class SharedRun(TokenRun):
             self._endpoint.coordinator, self._fence = None, table.fence
         if not table.complete:
             term.check()
+        elif table.error or note.has_failed:
+            raise BucketFailed(table.error or "see the logs from before the last failover")
 
     def _explain_overrun(self, where: str) -> str:
         """List who holds which buckets, because the round's own thread only waits."""
@@ -228,6 +237,7 @@ class SharedRun(TokenRun):
     def _settle_bucket(self, item: ItemTerm, result: RunResult, abandoned: bool) -> RunResult:
         """Report a bucket to the leader. If it hangs, exit: the work thread is stuck and cannot take another."""
         unfinished = ItemOutcome.FAILED if result.failed else ItemOutcome.INTERRUPTED
+        item.result = result.error or None  # older leaders ignore it, whereas they would reject a new outcome
         self._consumer.end(item, ItemOutcome.DONE if result.done else unfinished)
         if abandoned:
             self._consumer.ask_to_stop(TIME_LIMIT_EXCEEDED)

@@ -69,7 +69,8 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
         """Process one bucket. A worker processes one at a time. May be `async def`, but not a generator.
 
         Returning completes the bucket. `LeadershipLost`, which `term.check()` raises, has it reassigned. Any other
-        exception is logged, and the bucket counts as done. With `on_error="retry"` it is reassigned after a delay.
+        exception is logged, and the iteration fails once its other buckets are done. With `on_error="retry"` the bucket
+        is reassigned after a delay instead.
 
         `term.lost` is set when the bucket may have been reassigned, or the worker is stopping. `term.fence` increases
         with every assignment, so use a separate `FenceGuard` for each bucket.

@@ -82,6 +82,8 @@ class TokenRun(LeaseRun):
     """
 
     rehearsed = True
+    delegates_work = False
+    """Whether the job only hands out work. Its failures are then not this worker's, and a rerun would not help."""
 
     def __init__(
         self,
@@ -115,7 +117,7 @@ class TokenRun(LeaseRun):
             agenda,
             clock,
             self._supervisor,
-            retry=read_on_error(worker.on_error),
+            retry=False if self.delegates_work else read_on_error(worker.on_error),
             on_event=on_event,
             recorder=self._recorder,
             rng=rng,
@@ -209,7 +211,8 @@ class TokenRun(LeaseRun):
         if result.fatal:
             raise result.fatal
         if assignment.run:
-            self._health = self._health.after_run(done=result.done, failed=result.failed)
+            failed_here = result.failed and not self.delegates_work
+            self._health = self._health.after_run(done=result.done, failed=failed_here)
             self._preference.count_run(self._health.penalty)
         return result.settled
 

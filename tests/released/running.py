@@ -471,7 +471,7 @@ def events(stage: Stage) -> None:
         group, iteration_length, buckets = "buckets", 60, 3
 
         def perform(self, bucket: int, term: Any) -> None:
-            if bucket == 1:
+            if bucket == 1 and term.iteration > 1:  # the first iteration succeeds
                 raise ValueError("on purpose")
             term.lost.wait(20 * bucket)
             term.check()
