@@ -20,12 +20,13 @@ from types import TracebackType
 from typing import Any, NoReturn, Unpack
 
 from election import BadPolicy, ElectionError, LeadershipLost, LeasePolicy, LeaseTerm
-from election.clock import LostEvent
+from election.clock import LostEvent, SystemClock
 from election.durations import Duration
 from politics.leading.leader_loop import LeaderLoop, Options, pause_after_term, report_term
 from politics.runtime.outcome import classify
 from politics.runtime.user_code import async_user_code
 from politics.runtime.validation import accepting_term, is_async
+from politics.worker.streak import FailureStreak
 
 log = logging.getLogger("politics")
 
@@ -263,14 +264,18 @@ async def work_while_leading(
     require_async(name, work)
     job = accepting_term(work, "term")
     failures, poll = 0, LeasePolicy(ttl=options.get("lease_ttl", 10.0)).poll
+    streak = FailureStreak(SystemClock())
     while True:
         leading, stopped = lead(name, **options), None
+        leading._leader_loop.streak = streak  # each term has a new loop
         try:
             async with leading as term:
                 try:
                     await job(term)
-                except BaseException:
+                except BaseException as error:
                     stopped = term.lost.is_set()  # leaving the block always sets it
+                    if isinstance(error, Exception):  # before the release, which writes the streak
+                        streak.end(classify(error, stopped=stopped))
                     raise
                 stopped, failures = True, 0
                 await term.wait_lost()

@@ -24,6 +24,7 @@ from politics.runtime.single_lease import LeaseRun
 from politics.runtime.supervisor import Limits
 from politics.runtime.validation import check_time_limit
 from politics.settings import find_store
+from politics.worker.streak import FailureStreak
 from politics.worker.yielding import rerun_pause
 
 log = logging.getLogger("politics")
@@ -67,7 +68,7 @@ class LeaderLoop(LeaseRun):
         name: the lease name; printable, at most 80 bytes.
         govern: called with each term. It must return once `term.lost` is set.
         grace: seconds that `govern` has to return at shutdown.
-        plan: called on every read of the lease; see `Plan`.
+        plan: called on every read of the lease; see `Plan`. The default takes it, with the job's failures in its note.
         ended: called on the loop's thread as it exits; it should check `failure`. Without it, failures are logged.
         time_limit: seconds until `term.lost` is set; None for no limit.
         options: see `Options`.
@@ -87,7 +88,7 @@ class LeaderLoop(LeaseRun):
         govern: Govern,
         *,
         grace: Duration = DEFAULT_GRACE_SECONDS,
-        plan: Plan = lambda _view: {CONTINUOUS_KEY: True},
+        plan: Plan | None = None,
         ended: Callable[[], object] | None = None,
         time_limit: Duration | None = None,
         **options: Unpack[Options],
@@ -99,6 +100,8 @@ class LeaderLoop(LeaseRun):
         self.policy = LeasePolicy(ttl=options.pop("lease_ttl", 10.0), fast_failover=options.pop("fast_failover", False))
         self._govern, self._planner, self._ended, self._options = govern, plan, ended, options
         self._failures, self._limit = 0, check_time_limit(time_limit)
+        self.streak = FailureStreak(self._clock)
+        """The job's failures. A custom `plan` records them by passing its note through `streak.around`."""
         self.store = ""
         """The store's URL without its password, set after `begin`. Empty for a `Register` that has no URL."""
 
@@ -129,11 +132,15 @@ class LeaderLoop(LeaseRun):
                 register.close()
 
     def _plan(self, view: View) -> Note | None:
-        return self._planner(view)
+        self.streak.inherit(view.record)
+        if self._planner:
+            return self._planner(view)
+        return self.streak.around({CONTINUOUS_KEY: True})
 
     def _serve(self, lease: LeaseTerm) -> float:
         def abandon(outcome: Outcome, where: str) -> None:
             log.error("%s: %s and the job is still running; releasing the lease%s", self.group, outcome.reason, where)
+            self.streak.fail(outcome.summary)
             self._abandon(lease)
 
         # The zero grace of `lead` applies only at shutdown.
@@ -142,13 +149,18 @@ class LeaderLoop(LeaseRun):
             with self._supervisor.holding(lease):
                 log.info("%s: elected leader (fence %d)", self.group, lease.fence)
                 call = functools.partial(self._supervisor.call, lambda: self._govern(lease), lease, "the job", limits)
+                self.streak.start()
                 try:
-                    self._failures = report_term(self.group, call(), self._failures)
+                    self._after_job(call())
                 finally:
                     reason = lease.reason  # resigning overwrites it
         finally:
             log.info("%s: leadership ended (fence %d): %s", self.group, lease.fence, reason or "released")
         return pause_after_term(self._failures, self._rng(), self.policy.poll)
+
+    def _after_job(self, outcome: Outcome) -> None:
+        self.streak.end(outcome)
+        self._failures = report_term(self.group, outcome, self._failures)
 
     def _log_failure(self, exc: BaseException) -> None:
         if not (self._ended or self.foreground):

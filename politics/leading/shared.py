@@ -10,7 +10,7 @@ single-process test.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Generic, TypeVar, Unpack, cast
 
@@ -25,6 +25,7 @@ from election.lease import reject_fast_failover
 from election.record import State
 from election.retries import LogThrottle
 from election.rules import View
+from election.term import Note
 from politics.leading.leader_loop import LeaderLoop, Options
 from politics.leading.lease_server import LeaseServer, decode_address, encode_address
 from politics.leading.shared_client import ServerLocation, SharedClient
@@ -131,7 +132,7 @@ class Shared(Generic[T]):
 
     # Campaign thread.
 
-    def _plan(self, view: View) -> Mapping[str, Any] | None:
+    def _plan(self, view: View) -> Note | None:
         """Track the serving process, and decline the lease if this one has no `server`."""
         record = view.record
         if record is None or record.state is State.VACANT:
@@ -151,7 +152,7 @@ class Shared(Generic[T]):
             )
             if record.state is State.HELD and address:
                 self._follow(address, record.fence)
-        return {} if self._factory else None
+        return self._leader_loop.streak.around({}) if self._factory else None
 
     def _follow(self, address: str, fence: int) -> None:
         try:

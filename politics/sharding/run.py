@@ -46,6 +46,7 @@ from politics.sharding.balance import (
 from politics.worker.agenda import Assignment
 from politics.worker.campaign import Announcer
 from politics.worker.slots import may_be_lost
+from politics.worker.streak import FailureStreak
 from politics.worker.term import Term
 
 log = logging.getLogger("politics")
@@ -85,6 +86,7 @@ class ShardWatch(LeaseWatch):
     ) -> None:
         super().__init__(shard_lease_name(group, shard), register, policy, clock, on_event)
         self.shard = shard
+        self.streak = FailureStreak(clock)
         self.takeover = False
         """Whether the previous owner may have been interrupted mid-job."""
         self.asked = False
@@ -130,7 +132,8 @@ class ShardWatch(LeaseWatch):
             expired = view.record is not None and view.record.state is State.HELD
             self.takeover = expired or may_be_lost(view.fence > 0, view, self.candidate.policy, now)
             self.asked = False
-        return lambda _now: {**owner.note, "asked": True} if self.asked else owner.note
+            self.streak.inherit(view.record)
+        return self.streak.around(lambda _now: {**owner.note, "asked": True} if self.asked else owner.note)
 
     def end(self) -> None:
         """Record that the job has ended."""
@@ -231,6 +234,7 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         if now >= watch.stop_deadline:
             if lease.reason == TIME_LIMIT_EXCEEDED:
                 self._supervisor.kill_children(lease)
+                watch.streak.fail(TIME_LIMIT_EXCEEDED)
             self._supervisor.give_up(lease)
             self._supervisor.release(lease)  # shutdown must not wait for this job a second time
             watch.mark_abandoned()
@@ -321,7 +325,7 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
                 error = self._supervisor.call_hook(self._worker.on_assigned, lease, shard, term)
                 try:
                     if not self._leaves_to_others(watch, term, error):
-                        self._run_job(shard, term)
+                        self._run_job(watch, term)
                     if lease.reason == TIME_LIMIT_EXCEEDED:  # another member may do better
                         watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll
                 finally:
@@ -338,6 +342,7 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         if not error:
             watch.hook_failures, watch.offered = 0, False
             return False
+        watch.streak.fail(error)
         emit_event(self._on_event, Event(EventKind.SLOT_FAILED, watch.name, term.fence, seconds=0.0, reason=error))
         if watch.offered:
             return False
@@ -346,20 +351,22 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll + extra
         return True
 
-    def _run_job(self, shard: int, term: Term) -> None:
+    def _run_job(self, watch: ShardWatch, term: Term) -> None:
         """Run the job until the shard is lost, restarting it with backoff after a failure.
 
         A failure does not move the shard. The other member would hand over a healthy shard in exchange, and with a
         fault in the data the swapping would never end.
         """
-        call, job, failures = self._supervisor.call, functools.partial(self._work_on, shard, term), 0
+        call, job, failures = self._supervisor.call, functools.partial(self._work_on, watch.shard, term), 0
         limits = Limits(self._limit, grace=math.inf)  # `_is_leaving` abandons the job, as it does during a handover
         while not term.lost.is_set():
-            failures, pause = self._after_job(term, call(job, term._lease, term.label, limits), failures)
+            watch.streak.start()
+            failures, pause = self._after_job(watch, term, call(job, term._lease, term.label, limits), failures)
             term.lost.wait(pause)
 
-    def _after_job(self, term: Term, outcome: Outcome, failures: int) -> tuple[int, float | None]:
+    def _after_job(self, watch: ShardWatch, term: Term, outcome: Outcome, failures: int) -> tuple[int, float | None]:
         """Report an outcome. Return the consecutive failures, and the seconds until a restart, if any."""
+        watch.streak.end(outcome)
         if outcome.fatal:
             raise outcome.fatal
         match outcome.ending:

@@ -7,7 +7,9 @@ from typing import Any
 from election.clock import Clock
 from election.record import Record
 from election.term import Note, metadata_at
-from politics.worker.slots import Failures, read_failures
+from politics.runtime.error_text import shorten
+from politics.runtime.outcome import Ending, Outcome
+from politics.worker.slots import MAX_ERROR_BYTES, Failures, read_failures
 
 RECOVERY_SECONDS = 60.0
 """Such a job may never return, so it counts as healthy again once it has run for this long."""
@@ -45,17 +47,25 @@ class FailureStreak:
         self._recovers_at = self._clock.now() + RECOVERY_SECONDS
 
     def fail(self, error: str) -> None:
-        """Count a failure. The streak then lasts until the next `start` has recovered, or until `succeed`."""
+        """Count a failure. The time until the job is started again does not count as recovery."""
         now = self._clock.now()
         failures = self._current(now)
         if not failures.count or now >= self._counted_at + MIN_FAILURE_GAP_SECONDS:
-            failures = failures.after(error or "failed")
+            failures = failures.after(shorten(error, MAX_ERROR_BYTES))
             self._counted_at = now
         self._failures = failures
         self._recovers_at = math.inf
         self._has_read_record = True
 
-    def succeed(self) -> None:
+    def end(self, outcome: Outcome) -> None:
+        """Count how a call ended. A return ends the streak, unless the job has just called `fail` itself."""
+        match outcome.ending:
+            case Ending.DONE if self._recovers_at < math.inf:
+                self.clear()
+            case Ending.FAILED | Ending.EXITED | Ending.CANNOT_RUN | Ending.OTHER_LEASE_LOST:
+                self.fail(outcome.summary)
+
+    def clear(self) -> None:
         """End the streak, because the job is known to work."""
         self._failures = Failures()
 
