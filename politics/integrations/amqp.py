@@ -31,13 +31,16 @@ from election.durations import Duration
 from election.retries import LogThrottle, retrying
 from election.validation import check_number
 from politics.integrations.amqp_connection import closing, drain_pending, sending_heartbeats
+from politics.integrations.amqp_health import ConsumerHealth
 from politics.integrations.amqp_retry import MessageRetrier, queue_of
 from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.daemon import Daemon, run_in_foreground
+from politics.runtime.error_text import mask_passwords, safe_repr
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import check_plain_callables
 from politics.settings import find_store
+from politics.worker.streak import FailureStreak
 
 __all__ = ["ElectedConsumer", "LeaseTerm", "Message", "Queue"]
 
@@ -55,8 +58,10 @@ ERROR_HINTS = {
 }
 """Fragment of a RabbitMQ error -> how to fix it."""
 
-COPIED_PROPERTIES = ("message_id", "correlation_id", "reply_to", "type", "app_id", "timestamp")
+COPIED_PROPERTIES = ("message_id", "correlation_id", "reply_to", "type", "app_id", "timestamp", "priority")
 """The properties that a message keeps when it is dead-lettered."""
+EXCHANGE_HEADER, ROUTING_KEY_HEADER = "original-exchange", "original-routing-key"
+"""The headers that say where a dead-lettered message was published, so that it can be replayed."""
 
 Work = Callable[[Message, LeaseTerm], object]
 
@@ -158,7 +163,10 @@ class ElectedConsumer(Daemon):
         run_in_foreground([self], "process()")
 
     def _make_run(self, work: None) -> LeaderLoop:
-        return LeaderLoop(self.group, self._lead, grace=self._grace, **self._options)
+        loop: LeaderLoop = LeaderLoop(
+            self.group, lambda term: self._lead(term, loop.streak), grace=self._grace, **self._options
+        )
+        return loop
 
     def _connect(self, broker: str, **options: Any) -> Connection:
         """Return an unopened connection. Raise `BadPolicy` if the URL is malformed or not an AMQP URL."""
@@ -179,23 +187,26 @@ class ElectedConsumer(Daemon):
 
     # The methods below run on the `LeaderLoop` thread.
 
-    def _lead(self, term: LeaseTerm) -> None:
+    def _lead(self, term: LeaseTerm, streak: FailureStreak) -> None:
         """Consume until `term.lost` is set, reconnecting as needed."""
         errors = (*self._broker.connection_errors, *self._broker.channel_errors)
         self._last_contact, self._wake = self._clock.now(), threading.Event()
         term.lost.subscribe(self._wake.set)
         max_outage = max(MAX_OUTAGE_SECONDS, 3 * self._ttl)
         dead_letter = functools.partial(self._dead_letter, term)
-        retrier = MessageRetrier(self.group, self._work, self._attempts, dead_letter, term, self._wake, self._clock)
+        self._health = ConsumerHealth(streak, self._clock)
+        retrier = MessageRetrier(
+            self.group, self._work, self._attempts, dead_letter, term, self._wake, self._clock, self._health
+        )
 
         def should_stop(_state: RetryCallState) -> bool:
             return term.lost.is_set() or self._clock.now() - self._last_contact > max_outage
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
+            why = _explain(state.outcome.exception())
+            self._health.blocked(f"cannot consume: {why}")
             if self._log_throttle.due("no messages"):
-                why = str(state.outcome.exception() or "") or "no response"
-                why += next((f" ({hint})" for fragment, hint in ERROR_HINTS.items() if fragment in why), "")
                 log.warning("%s: cannot consume from %s: %s: retrying", self.group, self._broker.as_uri(), why)
             self._broker.maybe_switch_next()
 
@@ -213,7 +224,8 @@ class ElectedConsumer(Daemon):
             attempts(self._consume, term, retrier)
         except errors as exc:
             if not term.lost.is_set():
-                raise LeadershipLost(f"{self.group}: cannot consume for {max_outage:g} s: resigning") from exc
+                message = f"{self.group}: cannot consume for {max_outage:g} s, resigning: {_explain(exc)}"
+                raise LeadershipLost(message) from exc
 
     def _consume(self, term: LeaseTerm, retrier: MessageRetrier) -> None:
         """Consume on one connection until `term.lost` is set. Connection errors propagate."""
@@ -238,7 +250,10 @@ class ElectedConsumer(Daemon):
                         connection.drain_events(timeout=POLL_SECONDS)
                     connection.heartbeat_tick()
                     self._last_contact = self._clock.now()
-                if term.lost.is_set() or not inbox:
+                if not inbox:
+                    self._health.idle()
+                    return None
+                if term.lost.is_set():
                     return None
                 message = inbox.popleft()
                 self._handle(message, retrier, connection_lock)
@@ -292,7 +307,9 @@ class ElectedConsumer(Daemon):
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
             text = "%s: cannot publish to %s: %s: retrying"
-            log.warning(text, self.group, failed, state.outcome.exception())
+            why = _explain(state.outcome.exception())
+            log.warning(text, self.group, failed, why)
+            self._health.blocked(f"cannot publish to {failed}: {why}")
             self._publisher.maybe_switch_next()
 
         attempts = retrying(
@@ -304,7 +321,7 @@ class ElectedConsumer(Daemon):
             remaining=term.remaining,
             before_sleep=log_retry,
         )
-        attempts(self._copy, message, failed, repr(failure)[:1000], term)
+        attempts(self._copy, message, failed, safe_repr(failure)[:1000], term)
 
     def _copy(self, message: Message, queue: str, error: str, term: LeaseTerm) -> None:
         """Publish a copy of a message on a dedicated connection.
@@ -319,19 +336,22 @@ class ElectedConsumer(Daemon):
             channel.confirm_select()
             channel.events["basic_ack"].add(lambda *_: confirmations.append(True))
             channel.events["basic_nack"].add(lambda *_: confirmations.append(False))
-            # kombu has decompressed the body already.
-            headers = {key: value for key, value in message.headers.items() if key != "compression"}
+            # RabbitMQ also confirms a message that reached no queue, but it returns a mandatory one first.
+            channel.events["basic_return"].add(lambda *_: confirmations.append(False))
+            # Not `publish(declare=...)`, which kombu does only once: an operator may have deleted the queue since.
+            Queue(queue)(channel).declare()
             Producer(channel).publish(
                 message.body,
                 routing_key=queue,
-                declare=[Queue(queue)],
+                mandatory=True,
                 content_type=message.content_type or "application/octet-stream",
                 content_encoding=message.content_encoding or "binary",
-                headers=headers | {"error": error},
+                headers=_dead_letter_headers(message, error),
                 **{name: value for name, value in message.properties.items() if name in COPIED_PROPERTIES},
             )
             while not confirmations:
                 term.check()
+                self._health.blocked(f"RabbitMQ does not confirm a message for {queue}")
                 with contextlib.suppress(TimeoutError):
                     connection.drain_events(timeout=POLL_SECONDS)
                 connection.heartbeat_tick()
@@ -342,6 +362,25 @@ class ElectedConsumer(Daemon):
 
     def _on_blocked(self, reason: str) -> None:
         log.warning("%s: RabbitMQ is blocking publishers until it has free resources: %s", self.group, reason)
+
+
+def _explain(error: BaseException | None) -> str:
+    """Return the message of a connection or channel error, with its fix if one is known."""
+    why = mask_passwords(str(error or "")) or "no response"
+    return why + next((f" ({hint})" for fragment, hint in ERROR_HINTS.items() if fragment in why), "")
+
+
+def _dead_letter_headers(message: Message, error: str) -> dict[str, Any]:
+    """Return the headers for the copy of a failed message."""
+    headers = {**message.headers, "error": error}
+    if not message.errors:  # kombu has decompressed the body
+        headers.pop("compression", None)
+    exchange = message.delivery_info["exchange"]
+    was_replayed_to_its_queue = not exchange and EXCHANGE_HEADER in headers
+    if not was_replayed_to_its_queue:
+        headers[EXCHANGE_HEADER] = exchange
+        headers[ROUTING_KEY_HEADER] = message.delivery_info["routing_key"]
+    return headers
 
 
 def _queue_type(queue: Queue) -> str:

@@ -16,6 +16,8 @@ from tenacity import RetryCallState, retry_if_exception
 from election import LeadershipLost, LeaseTerm
 from election.clock import Clock
 from election.retries import retrying
+from politics.integrations.amqp_health import ConsumerHealth
+from politics.runtime.error_text import summarize
 from politics.runtime.validation import describe_unrun_result
 
 log = logging.getLogger("politics")
@@ -44,6 +46,7 @@ class MessageRetrier:
         term: the current term.
         wake: interrupts the backoff.
         clock: times the backoff.
+        health: records the failures.
     """
 
     def __init__(
@@ -55,9 +58,11 @@ class MessageRetrier:
         term: LeaseTerm,
         wake: threading.Event,
         clock: Clock,
+        health: ConsumerHealth,
     ) -> None:
         self._group, self._work, self._attempts, self._dead_letter = group, work, attempts, dead_letter
         self._term, self._wake, self._clock = term, wake, clock
+        self._health = health
         self._progress = dict[str, MessageProgress]()  # by queue
 
     def handle(self, message: Any) -> bool:
@@ -92,8 +97,11 @@ class MessageRetrier:
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
+            error = state.outcome.exception()
+            assert error is not None
+            self._health.blocked(f"a message blocks the queue: {summarize(error)}")
             text = "%s: a message from %s failed (attempt %d): retrying"
-            log.error(text, self._group, queue_of(message), progress.failures, exc_info=state.outcome.exception())
+            log.error(text, self._group, queue_of(message), progress.failures, exc_info=error)
 
         attempts = retrying(
             self._clock,
@@ -107,14 +115,18 @@ class MessageRetrier:
         )
         try:
             attempts(self._perform, message)
+            self._health.handled()
         except LeadershipLost:
             raise
         except Exception as exc:
             if is_settled():
                 text = "%s: a message from %s failed and will not be retried here"
                 log.exception(text, self._group, queue_of(message))
+                if message.acknowledged:
+                    self._health.gave_up(summarize(exc))
                 return
             self._dead_letter(message, exc)
+            self._health.gave_up(f"a message was dead-lettered: {summarize(exc)}")
         if not term.valid:
             log.error("%s: the lease expired before a message was done: it may be handled twice", self._group)
         progress.finished = not message.acknowledged

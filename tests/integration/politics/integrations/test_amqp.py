@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import logging
+import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -10,15 +11,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kombu import Queue
+from kombu import Exchange, Queue
 
 from election import BadPolicy, BadStoreURL, LeadershipLost, LeaseTerm
+from election.cell import read_record
 from election.clock import SystemClock
 from election.testing import FaultyStore
 from politics import Term, TokenWorker
+from politics.integrations import amqp_health
 from politics.integrations.amqp import ElectedConsumer
 from politics.worker import process_all
-from tests.support.processes import Process, running, suspend
+from politics.worker.slots import Failures, read_failures
+from tests.support.processes import ROOT, Process, running, suspend
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.proxy import Proxy
 from tests.support.servers.rabbitmq import RabbitMQ
@@ -185,6 +189,66 @@ def test_failing_message_is_retried_and_then_dead_lettered(
         failed = connection.SimpleQueue(f"{queue}.failed").get(timeout=10)
         assert (failed.payload, failed.headers["error"]) == ({"n": "bad"}, "ZeroDivisionError('as it says')")
     assert size(rabbitmq, queue) == 0
+
+
+def test_dead_letter_can_be_replayed_as_in_the_manual(rabbitmq: RabbitMQ, queue: str, old_store: str) -> None:
+    manual: dict[str, Any] = {}
+    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/rabbitmq.md").read_text(), re.DOTALL)
+    exec(next(block for block in blocks if "def replay" in block), manual)
+    bound, routes = Queue(queue, Exchange("shop", "topic"), "order.*"), list[tuple[str, str]]()
+
+    def work(message: Any, _term: object) -> None:
+        routes.append((message.delivery_info["exchange"], message.delivery_info["routing_key"]))
+        if len(routes) == 1:
+            raise ZeroDivisionError
+
+    with rabbitmq.connection() as connection:
+        Queue(f"{queue}.failed")(connection.default_channel).declare()
+        connection.Producer().publish({"für": 7}, "order.paid", exchange="shop", declare=[bound], compression="zlib")
+    handler = RecordingHandler(work)
+    with ElectedConsumer(rabbitmq.url, bound, handler, attempts=1, store=old_store, lease_ttl=LONG_TTL):
+        until(lambda: size(rabbitmq, f"{queue}.failed"))
+        manual["replay"](rabbitmq.url, f"{queue}.failed")
+        until(lambda: len(routes) == 2)
+    assert routes == [("shop", "order.paid")] * 2
+    assert handler.seen == [{"für": 7}] * 2
+    assert size(rabbitmq, f"{queue}.failed") == 0
+
+
+def test_dead_letter_queue_is_declared_again_after_it_was_deleted(
+    rabbitmq: RabbitMQ, queue: str, old_store: str
+) -> None:
+    handler = RecordingHandler(lambda message, _term: 1 / message.payload)
+    with ElectedConsumer(rabbitmq.url, queue, handler, attempts=1, store=old_store, lease_ttl=LONG_TTL):
+        for good in (1, 2):
+            publish(rabbitmq, queue, 0, good)
+            until(lambda good=good: good in handler.seen)
+            with rabbitmq.connection() as connection:
+                assert connection.default_channel.queue_delete(f"{queue}.failed") == 1
+
+
+def test_consumer_records_why_it_makes_no_progress(
+    rabbitmq: RabbitMQ, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(amqp_health, "TOLERATED_OUTAGE_SECONDS", 0.0)
+    register, fixed = FaultyStore(SystemClock()).link(), threading.Event()
+    handler = RecordingHandler(lambda _message, _term: 1 / fixed.is_set())
+
+    def recorded() -> Failures:
+        record, _ = read_record(register, queue)
+        return read_failures(record.note) if record else Failures()
+
+    with Proxy(rabbitmq.port) as proxy:
+        proxy.refuse()
+        url = rabbitmq.url.replace(str(rabbitmq.port), str(proxy.port))
+        with ElectedConsumer(url, queue, handler, store=register, lease_ttl=2):
+            until(lambda: "cannot consume" in recorded().error)
+            proxy.accept()
+            until(lambda: not recorded().count)
+            publish(rabbitmq, queue, "bad")
+            until(lambda: "ZeroDivisionError" in recorded().error)
+            fixed.set()
+            until(lambda: not recorded().count)
 
 
 def test_redelivered_message_keeps_its_progress(
