@@ -23,14 +23,17 @@ from typing import Any, Unpack
 
 try:
     from apscheduler.events import (
+        EVENT_ALL_JOBS_REMOVED,
         EVENT_JOB_ERROR,
         EVENT_JOB_EXECUTED,
         EVENT_JOB_MAX_INSTANCES,
         EVENT_JOB_MISSED,
+        EVENT_JOB_REMOVED,
         EVENT_JOB_SUBMITTED,
         EVENT_SCHEDULER_SHUTDOWN,
         EVENT_SCHEDULER_STARTED,
     )
+    from apscheduler.job import Job
     from apscheduler.jobstores.memory import MemoryJobStore
     from apscheduler.schedulers.base import BaseScheduler  # which APScheduler 4 does not have
 except ModuleNotFoundError as exc:
@@ -41,6 +44,7 @@ except ModuleNotFoundError as exc:
 from election import LeadershipLost, LeaseTerm, StoreUnavailable
 from election.clock import SystemClock, wall_ms
 from election.durations import Duration
+from election.record import Record, State
 from election.retries import LogThrottle
 from election.rules import View
 from politics.leading import Options
@@ -65,6 +69,50 @@ CLOCK_LAG_WARNING_SECONDS = 60.0
 """How far our clock may lag behind the submitted time before we log a warning."""
 
 
+class FirstElection:
+    """The time from the scheduler's start to its first term, in which the scheduler alone would have run its jobs.
+
+    If another process leads in the meantime, the first term is a failover, and the usual misfire rules apply.
+    """
+
+    def __init__(self) -> None:
+        self._started_at = datetime.now(UTC)
+        self._won_at: datetime | None = None
+        self._is_first_read = True
+        self._first_key: object = None
+        self._is_failover = False
+
+    def see(self, record: Record | None) -> None:
+        """Note a read of the lease record. The first one may find a dead leader, so only a change counts."""
+        if self._is_first_read:
+            self._is_first_read = False
+            self._first_key = record and record.key
+        if record is None or record.state is State.VACANT:
+            return
+        if self._won_at is None and record.key != self._first_key:
+            self._is_failover = True
+
+    def win(self) -> None:
+        """Note the start of a term."""
+        self._won_at = self._won_at or datetime.now(UTC)
+
+    def delay_of(self, run_time: datetime) -> float:
+        """Return the seconds for which the election held up a run."""
+        if self._won_at is None or self._is_failover:
+            return 0.0
+        return max(0.0, (self._won_at - max(run_time, self._started_at)).total_seconds())
+
+
+def _with_longer_grace(job: Any, seconds: float) -> Any:
+    """Return a copy of a job with a longer `misfire_grace_time`. `copy.copy` would reject a lambda."""
+    copy = Job.__new__(Job)
+    for name in Job.__slots__:
+        if name != "__weakref__":
+            setattr(copy, name, getattr(job, name))
+    copy.misfire_grace_time += math.ceil(seconds)
+    return copy
+
+
 class LeaderJobs:
     """Ties a scheduler to a lease. Returned by `run_on_leader`."""
 
@@ -78,12 +126,17 @@ class LeaderJobs:
         """The term in which jobs may be submitted, if any."""
         self._abandoned: LeaseTerm | None = None
         """The last term that was handed over while the scheduler was blocked in a job store."""
+        self._first_election = FirstElection()
+        self._another_leads = False
+        self._local_jobs: dict[str, str] = {}
+        """The names, by id, of the in-memory jobs that were added at run time and not yet warned about."""
         self._process, scheduler._process_jobs = scheduler._process_jobs, self._process_jobs_if_leading
-        self._add, scheduler._real_add_job = scheduler._real_add_job, self._add_job_keeping_overdue_run
+        self._add, scheduler._real_add_job = scheduler._real_add_job, self._add_job
         self._wakeup = threading.Event()
         """Set when jobs are submitted or finish, and when the term ends."""
         scheduler.add_listener(self._on_submitted, EVENT_JOB_SUBMITTED | EVENT_JOB_MAX_INSTANCES)
         scheduler.add_listener(self._on_ended, EVENT_JOB_EXECUTED | EVENT_JOB_ERROR | EVENT_JOB_MISSED)
+        scheduler.add_listener(self._on_removed, EVENT_JOB_REMOVED | EVENT_ALL_JOBS_REMOVED)
         scheduler.add_listener(self._on_started, EVENT_SCHEDULER_STARTED)
         scheduler.add_listener(self._on_shutdown, EVENT_SCHEDULER_SHUTDOWN)
 
@@ -118,7 +171,7 @@ class LeaderJobs:
                 store.get_next_run_time()
             if self._term is not term or not term.valid:
                 return None
-            with self._guarding_due_jobs(stores, term):
+            with self._guarding_due_jobs(stores, term), self._excusing_first_election():
                 wait: float | None = self._process()
         except Exception as exc:  # noqa: BLE001 - otherwise the scheduler thread dies while we keep the lease
             if self._scheduler.running and self._log_throttle.due("job store"):
@@ -146,21 +199,69 @@ class LeaderJobs:
                 store.get_due_jobs = functools.partial(guarded, store.get_due_jobs)
             yield
 
-    def _add_job_keeping_overdue_run(self, job: Any, alias: str, replace_existing: bool) -> None:
-        """Replace the scheduler's `_real_add_job`: when a job replaces an overdue one, keep the overdue run time.
+    @contextlib.contextmanager
+    def _excusing_first_election(self) -> Iterator[None]:
+        """Make the executors run a job that is late only because of the first election, instead of dropping it."""
+
+        def excusing(submit_job: Callable[[Any, list[datetime]], None], job: Any, run_times: list[datetime]) -> None:
+            delay = self._first_election.delay_of(run_times[0])
+            if delay and job.misfire_grace_time is not None:
+                job = _with_longer_grace(job, delay)
+            submit_job(job, run_times)
+
+        with contextlib.ExitStack() as stack:
+            for executor in tuple(self._scheduler._executors.values()):
+                stack.callback(setattr, executor, "submit_job", executor.submit_job)
+                executor.submit_job = functools.partial(excusing, executor.submit_job)
+            yield
+
+    def _add_job(self, job: Any, alias: str, replace_existing: bool) -> None:
+        """Replace the scheduler's `_real_add_job`, which it calls in `start()` and for each job added afterwards."""
+        if replace_existing:
+            self._keep_overdue_run(job, alias)
+        self._add(job, alias, replace_existing)
+        if self._scheduler.running and isinstance(self._scheduler._lookup_jobstore(alias), MemoryJobStore):
+            self._local_jobs[job.id] = job.name
+            if self._another_leads:
+                self._warn_of_local_jobs()
+
+    def _warn_of_local_jobs(self) -> None:
+        """Warn of each job that the leader probably does not have. Called while another process leads."""
+        for job_id in tuple(self._local_jobs):
+            name = self._local_jobs.pop(job_id, None)  # another thread may be here too
+            if name is not None:
+                log.warning(
+                    "%s: the leader cannot see the job %r (id %s), which is only in this process's memory; use a "
+                    "shared job store, or add the job in every process before scheduler.start()",
+                    self._name,
+                    name,
+                    job_id,
+                )
+
+    def _keep_overdue_run(self, job: Any, alias: str) -> None:
+        """When a job replaces an overdue one, keep the overdue run time.
 
         APScheduler would schedule from now. With a shared job store, one process that restarts just after the run time
         would then drop that run for all processes.
         """
-        if replace_existing and not hasattr(job, "next_run_time"):
+        if not hasattr(job, "next_run_time"):
             stored = None
             with contextlib.suppress(Exception):  # its function may be gone, which is why it is replaced
                 stored = self._scheduler._lookup_jobstore(alias).lookup_job(job.id)
             if stored and stored.next_run_time and stored.next_run_time <= datetime.now(UTC):
                 job._modify(next_run_time=stored.next_run_time)
-        self._add(job, alias, replace_existing)
+
+    def _on_removed(self, event: Any) -> None:
+        if event.code == EVENT_JOB_REMOVED:
+            self._local_jobs.pop(event.job_id, None)
+            return
+        for job_id in tuple(self._local_jobs):
+            if self._scheduler.get_job(job_id) is None:
+                self._local_jobs.pop(job_id, None)
 
     def _on_started(self, _event: object) -> None:
+        self._first_election = FirstElection()
+        self._another_leads = False
         self._leader_loop = self._make_leader_loop()
         self._leader_loop.begin()
 
@@ -179,6 +280,10 @@ class LeaderJobs:
 
     def _plan(self, view: View) -> dict[str, int]:
         """Read the submitted time from the lease record, and return the metadata for our takeover."""
+        self._first_election.see(view.record)
+        self._another_leads = view.record is not None and view.record.state is State.HELD
+        if self._another_leads:
+            self._warn_of_local_jobs()
         submitted = view.record.note.get(SUBMITTED_MS) if view.record else None
         if type(submitted) is int and self._submitted_ms < submitted < wall_ms() + FAR_AHEAD_MS:
             self._submitted_ms = submitted
@@ -188,11 +293,13 @@ class LeaderJobs:
         return {SUBMITTED_MS: self._submitted_ms}
 
     def _lead(self, term: LeaseTerm) -> None:
+        self._another_leads = False
         unsubscribe = term.lost.subscribe(self._wakeup.set)
         try:
             if not self._wait_for_scheduler():  # still blocked since an earlier term
                 return
             self._skip_submitted_runs()
+            self._first_election.win()
             self._term = term
             self._scheduler.wakeup()
             self._record_submissions(term)
@@ -230,6 +337,7 @@ class LeaderJobs:
             for job in self._scheduler.get_jobs(alias) if isinstance(store, MemoryJobStore) else ():
                 if job.next_run_time is None or job.next_run_time > latest:  # a job without a next time is paused
                     continue
+                log.info("%s: skipping the runs of %r that were due under an earlier leader", self._name, job.name)
                 previous, following = None, job.trigger.get_next_fire_time(None, after)
                 while following not in (None, previous) and following <= latest:  # some triggers ignore `after`
                     previous, following = following, job.trigger.get_next_fire_time(following, after)
@@ -285,7 +393,10 @@ def run_on_leader(
 
     A run that falls between two leaders is a misfire. If the job's `misfire_grace_time` (1 s by default) is longer than
     the lease, missed runs are caught up: each of them, or one in total with `coalesce`. A run that an earlier leader
-    submitted is not repeated, unless that leader was killed just after submitting it.
+    submitted is not repeated, unless that leader was killed just after submitting it. The wait for the first
+    election does not count towards a misfire, unless another process wins it.
+
+    A job that is added after `scheduler.start()` needs a shared job store. A standby logs a warning if it has none.
 
     Args:
         scheduler: any APScheduler 3 scheduler, such as `BackgroundScheduler` or `AsyncIOScheduler`.

@@ -20,10 +20,10 @@ from apscheduler.jobstores.memory import MemoryJobStore
 from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
 
-from election import BadPolicy, BadStoreURL, Candidate, ask_to_resign, look, open_register
+from election import BadPolicy, BadStoreURL, Candidate, LeasePolicy, ask_to_resign, look, open_register
 from politics.integrations import apscheduler
 from politics.integrations.apscheduler import LeaderJobs, run_on_leader
-from tests.support.processes import running, suspend
+from tests.support.processes import python, running, suspend
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import SOON, until
 
@@ -252,6 +252,51 @@ def test_runs_without_a_leader_follow_the_misfire_rules(old_store: str) -> None:
     times = sorted(recorder.ran + recorder.missed)
     assert recorder.missed
     assert {later - earlier for earlier, later in itertools.pairwise(times)} == {timedelta(seconds=0.1)}
+
+
+def test_run_at_start_up_waits_for_the_first_election(old_store: str) -> None:
+    scheduler: Any = BackgroundScheduler(timezone=UTC)
+    ran, missed = list[str](), list[str]()
+    run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LEASE)
+    scheduler.add_listener(lambda event: ran.append(event.job_id), EVENT_JOB_EXECUTED)
+    scheduler.add_listener(lambda event: missed.append(event.job_id), EVENT_JOB_MISSED)
+    crash = f"""
+import os
+from election import Candidate, LeasePolicy, open_register
+Candidate(open_register({old_store!r}), "jobs", LeasePolicy(ttl={LEASE})).campaign()
+os._exit(0)"""
+    with python(crash) as previous_leader:  # so that the election takes a lease
+        previous_leader.result()
+    now = datetime.now(UTC)
+    scheduler.add_job(lambda: None, "interval", hours=1, next_run_time=now, id="due", misfire_grace_time=2)
+    scheduler.add_job(lambda: None, "date", run_date=now - timedelta(minutes=1), id="too old")
+    scheduler.start()
+    until(lambda: len(ran + missed) == 2)
+    job = scheduler.get_job("due")
+    scheduler.shutdown()
+    assert (ran, missed) == (["due"], ["too old"])
+    assert (job.next_run_time, job.misfire_grace_time) == (now + timedelta(hours=1), 2)
+
+
+def test_standby_warns_of_jobs_that_only_it_has(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
+    scheduler: Any = BackgroundScheduler(timezone=UTC)
+    jobs = run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LEASE)
+    scheduler.add_job(print, "interval", hours=1, name="everywhere")
+    scheduler.start()
+    until(lambda: jobs.lead)
+    scheduler.add_job(print, "interval", hours=1, name="stranded")
+    scheduler.add_job(print, "interval", hours=1, name="withdrawn").remove()
+    assert "stranded" not in caplog.text
+    with contextlib.closing(open_register(old_store)) as register:
+        rival = Candidate(register, "jobs", LeasePolicy(ttl=LEASE))
+        ask_to_resign(register, "jobs")
+        with until(rival.attempt):
+            until(lambda: "stranded" in caplog.text)
+            scheduler.add_job(print, name="mail")
+            scheduler.shutdown()
+    assert "'mail'" in caplog.text
+    assert "everywhere" not in caplog.text
+    assert "withdrawn" not in caplog.text
 
 
 def test_replacing_a_job_keeps_its_overdue_run(old_store: str, shared_jobs: str) -> None:
