@@ -65,6 +65,8 @@ _JSON_KEY_TYPES = {int, float, str}
 _PACKED_KEY_TYPES = {Decimal, UUID, bytes, datetime, date}
 """The supported types of the first column: those native to JSON, and those that need serializing."""
 
+NOT_ORDERED = "The rows are not ordered by the first column. Use WHERE id > ? ORDER BY id LIMIT ?"
+
 
 @dataclass(frozen=True, slots=True)
 class RowSource(Source):
@@ -136,14 +138,30 @@ class RowSource(Source):
         with contextlib.closing(opened) as connection:
             if type(last) is int and last == 0:
                 last = self._initial_key(connection)
+            previous: list[Any] = []
             while (found := self._fetch(connection, last)) or self.vigilant:
                 if found:
-                    _check_order(last, found)
+                    _check_keys(last, previous, found)
+                    self._check_order(connection, found)
                     found = _trim_window(found, self.window)
+                    previous = found
                     last = _key(found[-1])
                 else:
                     time.sleep(POLL_SECONDS)
                 yield found or None
+
+    def _check_order(self, connection: Any, found: Sequence[Any]) -> None:
+        """Raise `CannotTravel` if a row comes before one whose key the database considers lower.
+
+        Python can only raise the suspicion, because a database may sort text by a collation, and UUIDs by their fields.
+        """
+        suspect = _first_descent([_key(row) for row in found])
+        if suspect is None:
+            return
+        earlier, later = suspect
+        keys_above_later = _keys(self._fetch(connection, later))
+        if _comparable(earlier) in keys_above_later:
+            raise CannotTravel(NOT_ORDERED)
 
     def _initial_key(self, connection: Any) -> Any:
         """Return 0, or "" for text keys: MySQL would compare those with 0 as numbers and skip some rows."""
@@ -204,12 +222,42 @@ def _trim_window(found: list[Any], window: int) -> list[Any]:
     raise CannotTravel(f"More than {window} rows have {next_key!r} in the first column. Use a unique column")
 
 
-def _check_order(last: Any, found: Sequence[Any]) -> None:
-    """Raise `CannotTravel` if the first column has an unsupported type or is out of order."""
+def _comparable(key: Any) -> Any:
+    """Convert an aware time to UTC. Within one zone, Python treats the two passes of a repeated hour as equal."""
+    if isinstance(key, datetime) and key.tzinfo:
+        return key.astimezone(UTC)
+    return key
+
+
+def _keys(found: Sequence[Any]) -> set[Any]:
+    return {_comparable(_key(row)) for row in found}
+
+
+def _first_descent(keys: Sequence[Any]) -> tuple[Any, Any] | None:
+    """Return two adjacent keys that seem to be out of order, or None. Prefer those that no usual collation explains."""
+    for normalize in (collation_key, _comparable):
+        for earlier, later in itertools.pairwise(keys):
+            # An SQLite column can mix types, and a query that also matches NULL can return None.
+            are_comparable = type(earlier) is type(later) and earlier is not None
+            if are_comparable and normalize(later) < normalize(earlier):
+                return earlier, later
+    return None
+
+
+def _check_keys(last: Any, previous: Sequence[Any], found: Sequence[Any]) -> None:
+    """Raise `CannotTravel` if the first column has an unsupported type, or does not advance.
+
+    Args:
+        last: the key after which `found` was fetched.
+        previous: the rows of the window that ended with `last`, if this process read them.
+        found: the rows of this window.
+    """
     keys = [last, *map(_key, found)]
     if type(keys[-1]) not in _JSON_KEY_TYPES | _PACKED_KEY_TYPES:
         raise CannotTravel(f"The first column must be a number or text, not {keys[-1]!r}. Convert it in the query")
-    # Collations differ, so for non-numeric keys only check that the key advances.
-    numbers = all(isinstance(key, int | float | Decimal) for key in keys)
-    if keys[1] == last or keys[-1] == last or (numbers and any(b < a for a, b in itertools.pairwise(keys))):
-        raise CannotTravel("The rows are not ordered by the first column. Use WHERE id > ? ORDER BY id LIMIT ?")
+    are_numbers = all(isinstance(key, int | float | Decimal) for key in keys)
+    if are_numbers and any(later < earlier for earlier, later in itertools.pairwise(keys)):
+        raise CannotTravel(NOT_ORDERED)
+    already_read = {_comparable(last), *_keys(previous)}
+    if already_read & _keys(found):
+        raise CannotTravel(NOT_ORDERED)

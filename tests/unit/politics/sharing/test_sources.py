@@ -7,9 +7,12 @@ import itertools
 import json
 import os
 import sqlite3
-from collections.abc import AsyncIterator, Iterator
+import uuid
+from collections.abc import AsyncIterator, Callable, Iterator
+from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -180,6 +183,57 @@ def test_vigilant_source_finds_new_rows(shop: Path) -> None:
 def test_query_that_would_lose_or_repeat_rows_is_rejected(shop: Path, query: str, complaint: str) -> None:
     with pytest.raises(CannotTravel, match=complaint):
         items(rows(lambda: sqlite3.connect(shop), query, window=3))
+
+
+KEYS: dict[str, Callable[[int], Any]] = {
+    "text": lambda rank: f"key {rank:02}",
+    "bytes": lambda rank: bytes([rank]),
+    "date": lambda rank: date(2026, 1, 1) + timedelta(days=rank),
+    "uuid": lambda rank: uuid.UUID(int=rank),
+    "time in a repeated hour": lambda rank: (
+        datetime(2026, 10, 25, tzinfo=UTC) + timedelta(minutes=10 * rank)
+    ).astimezone(ZoneInfo("Europe/Berlin")),
+    "text that Python sorts differently": lambda rank: f"key {rank * 7 % 31:02}",
+    "uuid that Python sorts differently": lambda rank: uuid.UUID(int=rank * 7 % 31),
+}
+"""For each type of key, the key that the database sorts at a given rank."""
+
+
+def ranked_rows(kind: str, order: str) -> Source:
+    """Return a source of 30 rows. SQLite stores and compares their ranks, and the driver converts them to keys."""
+    key_of = KEYS[kind]
+
+    def identity(key: Any) -> Any:
+        return key.timestamp() if isinstance(key, datetime) else key
+
+    ranks = {identity(key_of(rank)): rank for rank in range(31)}
+
+    class Cursor(sqlite3.Cursor):
+        def execute(self, sql: str, values: Any = (), /) -> Any:
+            return super().execute(sql, (ranks[identity(values[0])], values[1]))
+
+        def fetchall(self) -> list[Any]:
+            return [(key_of(rank), rank) for (rank,) in super().fetchall()]
+
+    class Connection(sqlite3.Connection):
+        def cursor(self, *_: Any) -> Any:  # type: ignore[override]
+            return Cursor(self)
+
+    table = "WITH RECURSIVE things(rank) AS (SELECT 1 UNION ALL SELECT rank + 1 FROM things WHERE rank < 30)"
+    query = f"{table} SELECT rank FROM things WHERE rank > ? ORDER BY {order} LIMIT ?"
+    return rows(lambda: sqlite3.connect(":memory:", factory=Connection), query, window=8, after=key_of(0))
+
+
+@pytest.mark.parametrize("kind", KEYS)
+def test_order_of_the_database_is_accepted(kind: str) -> None:
+    assert [rank for item in items(ranked_rows(kind, "rank")) for _, rank in item] == [*range(1, 31)]
+
+
+@pytest.mark.parametrize("kind", KEYS)
+@pytest.mark.parametrize("order", ["rank DESC", "rank * 7 % 31", "rank * 11 % 31"])
+def test_wrong_order_is_rejected_for_every_type_of_key(kind: str, order: str) -> None:
+    with pytest.raises(CannotTravel, match="not ordered"):
+        items(ranked_rows(kind, order))
 
 
 def test_generator_replays_only_its_recent_items() -> None:
