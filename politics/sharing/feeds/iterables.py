@@ -51,6 +51,80 @@ def as_source(source: Any) -> Source:
     raise TypeError(f"source must be an iterable or a function that returns one, not {source!r}")
 
 
+@dataclass(frozen=True, slots=True)
+class Landmarks:
+    """The items by which a new feeder recognizes the previous feeder's range of unfinished items."""
+
+    done: int
+    """The number of items before that range."""
+    read: int
+    """The number of items up to its end."""
+    checksums: dict[int, int | None]
+    """The checksums of the last finished, first unfinished and last read item, by index from 1. None if unknown."""
+
+    @classmethod
+    def between(cls, position: Any, newest: Any) -> Landmarks:
+        """Return the landmarks in the arguments of `Source.resumed`."""
+        done = int(position or 0)
+        read = int(newest)
+        checksums = {done: getattr(position, "checksum", None), done + 1: getattr(position, "next_checksum", None)}
+        checksums[read] = getattr(newest, "checksum", None)  # this may be the same item as one of those
+        return cls(done, read, checksums)
+
+    def moved_by(self, shift: int) -> tuple[CheckedPosition, CheckedPosition]:
+        """Return the arguments of `Source.resumed` for the same items, `shift` places later in the source."""
+        position = CheckedPosition(self.done + shift, self.checksums[self.done], self.checksums[self.done + 1])
+        return position, CheckedPosition(self.read + shift, self.checksums[self.read])
+
+
+@dataclass(frozen=True, slots=True)
+class Scan:
+    """What a new feeder found when it read the source again."""
+
+    length: int
+    """The number of items found, which is at most `Landmarks.read`."""
+    found_at: dict[int, list[int]]
+    """For each landmark's old index, the indexes of the items that now have its checksum."""
+    remaining: Iterator[Any]
+    """The items after `Landmarks.done`."""
+
+    def shift(self, old_index: int) -> int | None:
+        """Return how many places a landmark has moved, or None if it is missing or ambiguous."""
+        indexes = self.found_at[old_index]
+        if old_index in indexes:
+            return 0
+        if len(indexes) == 1:
+            return indexes[0] - old_index
+        return None
+
+
+def _shift_of_unfinished(landmarks: Landmarks, scan: Scan) -> int:
+    """Return how many places the range of unfinished items has moved. Raises like `CountedSource.resumed`."""
+    start_shift = scan.shift(landmarks.done)
+    if start_shift is None:
+        start_shift = scan.shift(landmarks.done + 1)
+    end_shift = scan.shift(landmarks.read)
+
+    nothing_recognized = start_shift is None and end_shift is None
+    if nothing_recognized and scan.length < landmarks.read:
+        if 0 < scan.length <= landmarks.read - landmarks.done:
+            raise SourceChanged(CheckedPosition(0))  # at least as many are missing as were done
+        raise CannotTravel(
+            f"The source has {scan.length} items now but had at least {landmarks.read}. "
+            "Feed the remaining items under another name"
+        )
+
+    if start_shift and end_shift in (None, start_shift):  # the range has moved as a whole
+        return start_shift
+
+    newest_removed = start_shift == 0 and end_shift is None
+    if start_shift or end_shift or newest_removed:  # items were inserted or removed inside it
+        if start_shift is None:
+            start_shift = min(0, end_shift or 0)  # when in doubt, repeat items rather than skip them
+        raise SourceChanged(CheckedPosition(max(0, landmarks.done + start_shift)))
+    return 0
+
+
 class CountedSource(Source):
     """A source whose position is the number of items read, plus the checksums of the adjacent items."""
 
@@ -86,53 +160,50 @@ class CountedSource(Source):
         if newest is None:
             yield from self.begin(position)
             return
-        count, size = int(position or 0), int(newest)
-        checksums = {count + 1: getattr(position, "next_checksum", None), count: getattr(position, "checksum", None)}
-        checksums[size] = getattr(newest, "checksum", None)
-        first = min(count, self.oldest)
-        items, reread, index = self.items(first), list[Any](), first
-        if self.repeats:  # fast path: checksumming every item, as below, is a hundred times slower
-            for index, item in enumerate(itertools.islice(items, size), 1):
-                if index > count:
-                    reread.append(item)
-                if index in checksums and checksums[index] not in (None, item_checksum(item)):
-                    break
-            else:
-                if index == size:
-                    yield from _with_positions(itertools.chain(reread, items), position)
-                    return
-            items, reread, index = self.items(first), [], first
-        indexes: dict[int, list[int]] = {checksum: [] for checksum in checksums.values() if checksum is not None}
-        for index, item in enumerate(itertools.islice(items, size - first), first + 1):
-            if index > count:
-                reread.append(item)
-            if (checksum := item_checksum(item)) in indexes:
+        landmarks = Landmarks.between(position, newest)
+        remaining = self._remaining_if_unchanged(landmarks) if self.repeats else None
+        if remaining is None:
+            scan = self._scan(landmarks)
+            shift = _shift_of_unfinished(landmarks, scan)
+            if shift:
+                yield from self.resumed(*landmarks.moved_by(shift))
+                return
+            remaining = scan.remaining
+        yield from _with_positions(remaining, position)
+
+    def _remaining_if_unchanged(self, landmarks: Landmarks) -> Iterator[Any] | None:
+        """Return the items after the finished ones if every landmark is in its place, or else None.
+
+        This is a fast path: `_scan` checksums every item, which is a hundred times slower.
+        """
+        items = self.items(0)
+        checksums = landmarks.checksums
+        unfinished = []
+        index = 0
+        for index, item in enumerate(itertools.islice(items, landmarks.read), 1):
+            if index > landmarks.done:
+                unfinished.append(item)
+            if index in checksums and checksums[index] not in (None, item_checksum(item)):
+                return None
+        if index < landmarks.read:
+            return None
+        return itertools.chain(unfinished, items)
+
+    def _scan(self, landmarks: Landmarks) -> Scan:
+        """Read as many items as the previous feeder did, and look for the landmarks among them."""
+        first = min(landmarks.done, self.oldest)
+        items = self.items(first)
+        indexes: dict[int | None, list[int]] = {checksum: [] for checksum in landmarks.checksums.values()}
+        unfinished = []
+        index = first
+        for index, item in enumerate(itertools.islice(items, landmarks.read - first), first + 1):
+            if index > landmarks.done:
+                unfinished.append(item)
+            checksum = item_checksum(item)
+            if checksum in indexes:
                 indexes[checksum].append(index)
-
-        def shift(of: int) -> int | None:
-            """Return how many places item number `of` has moved; None if it is missing or ambiguous."""
-            found = indexes.get(checksums[of] or 0, [])
-            return 0 if of in found else found[0] - of if len(found) == 1 else None
-
-        # The unfinished items lie between `position` and `newest`. Compare how far each end of that range has moved.
-        start_shift, end_shift = shift(count), shift(size)
-        start_shift = shift(count + 1) if start_shift is None else start_shift
-        nothing_recognized = start_shift is None and end_shift is None
-        newest_removed = start_shift == 0 and end_shift is None
-        if nothing_recognized and index < size:
-            if 0 < index <= size - count:
-                raise SourceChanged(CheckedPosition(0))  # at least as many are missing as were done
-            raise CannotTravel(
-                f"The source has {index} items now but had at least {size}. Feed the remaining items under another name"
-            )
-        if start_shift and end_shift in (None, start_shift):  # the range has moved as a whole
-            moved = CheckedPosition(count + start_shift, checksums[count], checksums[count + 1])
-            yield from self.resumed(moved, CheckedPosition(size + start_shift, checksums[size]))
-        elif start_shift or end_shift or newest_removed:  # items were inserted or removed inside it
-            restart_shift = min(0, end_shift or 0) if start_shift is None else start_shift
-            raise SourceChanged(CheckedPosition(max(0, count + restart_shift)))
-        else:
-            yield from _with_positions(itertools.chain(reread, items), position)
+        found_at = {old_index: indexes[checksum] for old_index, checksum in landmarks.checksums.items()}
+        return Scan(index, found_at, itertools.chain(unfinished, items))
 
     def found_again(self, position: Any, skip: int, newest: Any) -> Any:
         """See `Source.found_again`. If the source has changed, search all of it by checksum."""

@@ -120,13 +120,16 @@ class LineSource(Source):
         sees a longer file, would number the items differently.
         """
         file.seek_line(offset, last_checksum)
-        offset, last, newline = file.offset, PartialLine(file.file), file.newline
+        offset = file.offset
+        newline = file.newline
+        last_line = PartialLine(file.file)
         item_pattern = re.compile(b"(?:[^%b]*+%b){%d}" % (newline, newline, self.per_item))
         rest = b""  # read but not yet yielded
-        while (block := file.read()) or not (
-            rest.endswith(newline) or not rest or file.compressed or last.is_complete()
-        ):
+        while True:
+            block = file.read()
             if not block:
+                if _is_finished(file, rest, last_line):
+                    break
                 yield None
                 continue
             rest, start = rest + block, 0
@@ -161,6 +164,18 @@ class LineSource(Source):
             while file.offset < offset and (block := file.read()):
                 number += block.count(file.newline, 0, len(block) - max(0, file.offset - offset))
         return CannotTravel(f"Cannot feed line {number} of {self.path}: an item is limited to {MAX_ITEM_BYTES:,} bytes")
+
+
+def _is_finished(file: TextFile, rest: bytes, last_line: PartialLine) -> bool:
+    """Return whether a file that was read to its end is finished, or else its last line is still being written.
+
+    This may block for a few seconds if `rest`, the bytes that are not yet fed, ends in the middle of a line.
+    """
+    if not rest or rest.endswith(file.newline):
+        return True
+    if file.compressed:  # its end is unambiguous
+        return True
+    return last_line.is_complete()
 
 
 def _decode_lines(file: TextFile, raw: bytes, *, first: bool) -> JoinedLines | list[str]:
