@@ -15,12 +15,22 @@ guarantees and their limits are in docs/leases.md.
 
 # Start reading at `worker/token_worker.py`. Names are imported on first use, so `import politics` is cheap.
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from politics import _compat
 
 if TYPE_CHECKING:
     from discovery import Registry
+    from discovery.errors import (
+        BadURL,
+        ConnectionLost,
+        DiscoveryError,
+        LoanLost,
+        ServiceNotFound,
+        ServiceOnLoan,
+        ServiceTaken,
+    )
+    from discovery.remote import AsyncProxy
     from election import (
         BadPolicy,
         BadStoreURL,
@@ -28,9 +38,14 @@ if TYPE_CHECKING:
         Event,
         FenceGuard,
         LeadershipLost,
+        LeaseTerm,
         Lock,
+        NotElected,
+        ReadWriteLock,
         Semaphore,
+        StaleFence,
         StoreUnavailable,
+        exclusive,
     )
     from politics.leading import lead, run_while_leading
     from politics.leading.shared import Shared
@@ -52,26 +67,39 @@ if TYPE_CHECKING:
     BadAddress = BadStoreURL
 
 __all__ = [
+    "AsyncProxy",
     "BadPolicy",
     "BadStoreURL",
+    "BadURL",
+    "ConnectionLost",
+    "DiscoveryError",
     "ElectionError",
     "Event",
     "FenceGuard",
     "Group",
     "LeadershipLost",
+    "LeaseTerm",
+    "LoanLost",
     "Lock",
+    "NotElected",
     "Peer",
+    "ReadWriteLock",
     "Registry",
     "Retry",
     "RunRecord",
     "Scheduler",
     "Semaphore",
+    "ServiceNotFound",
+    "ServiceOnLoan",
+    "ServiceTaken",
     "ShardWorker",
     "Shared",
+    "StaleFence",
     "StaticQueueWorker",
     "StoreUnavailable",
     "Term",
     "TokenWorker",
+    "exclusive",
     "feed",
     "items",
     "lead",
@@ -84,26 +112,39 @@ __all__ = [
 __version__ = "0.5.0.dev0"
 
 _HOMES = {
+    "AsyncProxy": "discovery.remote",
     "BadPolicy": "election",
     "BadStoreURL": "election",
+    "BadURL": "discovery.errors",
+    "ConnectionLost": "discovery.errors",
+    "DiscoveryError": "discovery.errors",
     "ElectionError": "election",
     "Event": "election",
     "FenceGuard": "election",
     "Group": "politics.ops.group",
     "LeadershipLost": "election",
+    "LeaseTerm": "election",
+    "LoanLost": "discovery.errors",
     "Lock": "election",
+    "NotElected": "election",
     "Peer": "politics.peers.peer",
+    "ReadWriteLock": "election",
     "Registry": "discovery",
     "Retry": "politics.worker.attempts",
     "RunRecord": "politics.worker.history.runs",
     "Scheduler": "politics.scheduling.scheduler",
     "Semaphore": "election",
+    "ServiceNotFound": "discovery.errors",
+    "ServiceOnLoan": "discovery.errors",
+    "ServiceTaken": "discovery.errors",
     "ShardWorker": "politics.sharding.shard_worker",
     "Shared": "politics.leading.shared",
+    "StaleFence": "election",
     "StaticQueueWorker": "politics.sharing.static_queue",
     "StoreUnavailable": "election",
     "Term": "politics.worker.term",
     "TokenWorker": "politics.worker.token_worker",
+    "exclusive": "election",
     "feed": "politics.sharing.feeds.feed",
     "items": "politics.sharing.feeds.items",
     "lead": "politics.leading",
@@ -114,22 +155,32 @@ _HOMES = {
 }
 
 
-def __getattr__(name: str) -> Any:
+def _import_name(name: str) -> object:
     """Import a public name on first use. A deprecated name emits a warning.
 
     Raises:
-        ImportError: another module shadows one of our packages.
+        ImportError: another module shadows a package of ours that this name needs.
     """
     if name not in _HOMES and name not in _compat.RENAMED[__name__]:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from politics.name_clash import check_name_clash
 
-    check_name_clash()
+    check_name_clash("election")
+    if _HOMES.get(name, "").startswith("discovery"):
+        check_name_clash("discovery")
     # Deferred, because `import politics` must work next to an unrelated `election` module.
     from election.runtime.lazy_imports import lazy_getattr
 
-    return lazy_getattr(__name__, _HOMES, renamed=_compat.RENAMED[__name__], stacklevel=3)(name)
+    try:
+        return lazy_getattr(__name__, _HOMES, renamed=_compat.RENAMED[__name__], stacklevel=3)(name)
+    except ImportError:
+        check_name_clash("discovery")  # some add-ons import it
+        raise
+
+
+if not TYPE_CHECKING:  # type checkers would accept any name
+    __getattr__ = _import_name
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*globals(), *__all__} - {"TYPE_CHECKING"})

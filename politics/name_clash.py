@@ -1,5 +1,6 @@
 """Checks that `import election` and `import discovery` find our packages, and not other modules with those names."""
 
+import importlib.machinery
 import importlib.util
 import sys
 from pathlib import Path
@@ -10,13 +11,17 @@ MARKER_SUBPACKAGES = {"election": "stores", "discovery": "beacon"}
 """Our other two packages, each with a subpackage that identifies it."""
 
 
-def check_name_clash() -> None:
-    """Check which modules `import election` and `import discovery` would find, without importing them.
+def check_name_clash(*names: str) -> None:
+    """Check which module `import election` or `import discovery` would find, without importing it.
+
+    Args:
+        names: the packages that the caller needs.
 
     Raises:
         ImportError: one of them is missing or shadowed.
     """
-    for name, marker in MARKER_SUBPACKAGES.items():
+    for name in names:
+        marker = MARKER_SUBPACKAGES[name]
         spec = None if name in sys.modules else importlib.util.find_spec(name)
         origin = spec.origin if spec else getattr(sys.modules.get(name), "__file__", None)
         expected = INSTALL_ROOT / name / "__init__.py"
@@ -29,3 +34,17 @@ def check_name_clash() -> None:
         else:
             continue
         raise ImportError(f"politics needs its package {name!r}, but {problem}", name=name, path=origin)
+
+
+def find_namesakes(directory: str) -> dict[str, Path]:
+    """Return the modules in `directory` that have the name of one of our packages but are not ours: name -> file."""
+    namesakes = {}
+    for name in MARKER_SUBPACKAGES:
+        spec = importlib.machinery.PathFinder.find_spec(name, [directory])
+        if spec is None or spec.origin is None:  # a directory without `__init__.py` shadows nothing
+            continue
+        file = Path(spec.origin)
+        is_copy_of_ours = file.name == "__init__.py" and (file.parent.parent / "politics" / "name_clash.py").exists()
+        if not is_copy_of_ours:
+            namesakes[name] = file
+    return namesakes

@@ -16,7 +16,7 @@ class _LazyFinder:
             return None
         from politics.name_clash import check_name_clash
 
-        check_name_clash()
+        check_name_clash("election")
         from election._compat.finder import MovedModuleFinder
 
         return MovedModuleFinder(MOVED_MODULES, RENAMED).find_spec(name)

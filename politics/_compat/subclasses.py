@@ -17,7 +17,7 @@ SCHEDULE_OPTIONS = ("timezone", "catch_up", "deadline", "jitter")
 
 _IGNORED_BECAUSE = {
     "schedule": "it is not a cron expression in a string, so the worker runs every iteration_length seconds",
-    "on_error": "it is neither 'done' nor 'retry'",
+    "on_error": "it is not 'done', 'retry' or a Retry(...)",
     **dict.fromkeys(SCHEDULE_OPTIONS, "it only applies to a worker with a schedule"),
 }
 """The settings that `TokenWorker` did not have in 0.1.0, each with the reason that its warning gives."""
@@ -37,20 +37,23 @@ def shadowed_settings(worker: object, defaults: type, given: Container[str]) -> 
         is_default = value is default or (isinstance(value, str | float | int) and value == default)
         is_given = name in given or (name in SCHEDULE_OPTIONS and "schedule" in given)
         if not is_default and not is_given and is_application_attribute(worker, name):
-            yield name, reason
+            if name == "on_error" and isinstance(value, type):
+                yield name, f"it is a class. Add brackets, as in on_error = {value.__name__}()"
+            else:
+                yield name, reason
 
 
 def is_application_attribute(worker: object, name: str) -> bool:
     """Return whether the non-default attribute `name` belongs to the application rather than being the setting."""
     value = getattr(worker, name)
     if name == "time_limit":
-        return not is_time_limit(value) or _uses_attribute(type(worker), name)
+        return not is_time_limit(value) or uses_attribute(type(worker), name)
     if not _predates_schedules(worker):
         return False
     if name in SCHEDULE_OPTIONS:
         return not _has_schedule(worker)
     if name == "schedule" and (isinstance(value, timedelta) or _contains_cron(value)):
-        return not isinstance(value, str) and _uses_attribute(type(worker), name)
+        return not isinstance(value, str) and uses_attribute(type(worker), name)
     return not isinstance(value, str)
 
 
@@ -102,7 +105,7 @@ def _contains_cron(value: object) -> bool:
     return isinstance(text, str) and (text.startswith("@") or len(text.split()) >= 5)
 
 
-def _uses_attribute(cls: type, name: str) -> bool:
+def uses_attribute(cls: type, name: str) -> bool:
     """Return whether a method that the application defined reads or assigns an attribute called `name`."""
     members = [member for base in cls.__mro__ if not _is_library_class(base) for member in vars(base).values()]
     return any(name in code.co_names for member in members for code in _codes(member))

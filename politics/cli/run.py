@@ -51,6 +51,7 @@ def _with_setting_options(command: F) -> F:
     """Replace a command's `**settings` with the options in `CLI_OPTIONS`, placed after the store options."""
     *own, _settings = inspect.signature(command).parameters.values()
     types = get_type_hints(WorkerOptions) | {"schedule": list[str] | None, "on_error": str | None}
+    types |= {"timezone": str | None}
     types |= {name: float | None for name, (value, _) in CLI_OPTIONS.items() if value in _DURATION_METAVARS}
     settings = [
         inspect.Parameter(

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
 from election import BadPolicy, Candidate, Register
 from election.durations import Duration
+from politics.name_clash import check_name_clash
 from politics.peers.peer import Peer, PeerChange
+from politics.runtime.familiar_names import advise_on_keywords
 from politics.settings import heartbeat
 
 if TYPE_CHECKING:
@@ -53,6 +55,7 @@ class Member:
             TypeError: `callback` is not a regular callable.
             BadPolicy: the worker has `announce=False`, so it discovers no peers.
         """
+        check_name_clash("discovery")
         from politics.peers.watch import watch  # deferred, because it loads mDNS
 
         if not callable(callback) or inspect.iscoroutinefunction(callback):
@@ -62,6 +65,7 @@ class Member:
         return watch(lambda: Member.peers(self), callback)  # a subclass may use the name `peers` for something else
 
     def _make_announcer(self, candidate: Candidate) -> "Membership":
+        check_name_clash("discovery")
         from politics.peers.membership import Membership  # deferred, because it loads mDNS
 
         return Membership(candidate, self._register, closes=self._register is not self.store)
@@ -89,7 +93,8 @@ def set_options(worker: Member, options: Mapping[str, Any], known: type) -> set[
     """
     names = known.__annotations__.keys()
     if unknown := sorted(options.keys() - names):
-        raise TypeError(f"Unknown option {', '.join(unknown)}. Supported: {', '.join(names)}")
+        advice = advise_on_keywords(options, names) or f"Supported: {', '.join(names)}"
+        raise TypeError(f"Unknown option {', '.join(unknown)}. {advice}")
     given = {name: value for name, value in options.items() if value is not None}
     if given.keys() & {"servers", "store"}:  # both configure the store, so either argument overrides both
         worker.servers = worker.store = None

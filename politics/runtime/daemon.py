@@ -12,11 +12,13 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, ParamSpec, Self, T
 
 from election import Event, Register
 from election.clock import Clock, SystemClock
+from election.durations import Duration, total_seconds
 from election.events import OnEvent, emit_event
 from election.runtime.forks import ProcessLocal
 from election.runtime.overrides import current_fake_machine
 from politics._compat.subclasses import calls_super
 from politics._compat.tables import PICKLED_AS
+from politics.name_clash import check_name_clash
 from politics.runtime.child_processes import child_pids
 from politics.runtime.ignored_settings import snapshot, warn_ignored
 from politics.runtime.run import EXIT_TIMED_OUT as EXIT_TIMED_OUT
@@ -96,7 +98,7 @@ class Daemon:
         """
         self._start_run(None, lambda: None)
 
-    def stop(self, grace: float | None = None) -> None:
+    def stop(self, grace: Duration | None = None) -> None:
         """Stop gracefully: ask the job to stop, wait for it, and release the lease.
 
         With `finish_on_stop`, the job first gets `grace` to finish undisturbed.
@@ -107,10 +109,10 @@ class Daemon:
         An override that calls `super().stop()` is also called when `process()` or `run()` returns, so it can clean up.
 
         Args:
-            grace: the longest time to wait for the job, in seconds (default: the worker's `grace`).
+            grace: the longest time to wait for the job (default: the worker's `grace`).
         """
         if self._run is not None:
-            stop_runs([self._run], "asked to stop", grace)
+            stop_runs([self._run], "asked to stop", total_seconds(grace, "grace"))
 
     @property
     def running(self) -> bool:
@@ -270,6 +272,7 @@ def process(factories: Sequence[RunFactory]) -> None:
         SystemExit: a job raised it, or did not return within its grace period (status 124).
         BaseException: the error that stopped a run.
     """
+    check_name_clash("discovery")
     from discovery.signals import SignalQueue  # deferred, so that importing politics does not import discovery
 
     if is_imported_by_cli():

@@ -12,9 +12,10 @@ from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from election import BadPolicy
-from election.durations import YEAR_SECONDS, to_seconds, total_seconds
+from election.durations import YEAR_SECONDS, to_seconds
 from election.runtime.greenlets import in_event_loop
 from politics._compat.subclasses import is_application_attribute, is_time_limit, may_be_application_name
+from politics.runtime.familiar_names import warn_of_familiar_attributes
 from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
 from politics.runtime.stack import package_of
 
@@ -51,6 +52,7 @@ def check_misspellings(worker: object, base: type, methods: Sequence[str] = METH
     cls = type(worker)
     settings = [name for owner in base.__mro__ for name in inspect.get_annotations(owner) if name[0] != "_"]
     warn_of_shadowed_settings(cls, base, settings)
+    warn_of_familiar_attributes(worker, base, settings)
     defined: set[str] = set()
     for owner in cls.__mro__[: cls.__mro__.index(base)]:
         defined |= vars(owner).keys()
@@ -180,11 +182,6 @@ def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], w
                     raise BadPolicy(f"{name} of {owner} is {description}, so calling it runs nothing. Remove `yield`")
         if name != work and is_async(function):
             raise BadPolicy(f"{name} of {owner} is an async function, but is never awaited. Use `def`")
-
-
-def as_seconds(value: Any, setting: str) -> Any:
-    """Convert a duration to seconds. The caller checks the range."""
-    return total_seconds(value, setting)
 
 
 def check_duration(setting: str, value: Any) -> float:

@@ -28,17 +28,18 @@ from typing import TYPE_CHECKING, Any, Never, TypeVar
 
 from election import BadPolicy, Event, LeasePolicy, Register
 from election.candidate import Leader
-from election.durations import Duration
+from election.durations import Duration, total_seconds
 from election.events import OnEvent
 from election.record import check_name
 from election.stores.default_store import open_shared_store
 from election.validation import check_number
+from politics.name_clash import check_name_clash
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.runtime.daemon import Daemon, run_in_foreground
+from politics.runtime.familiar_names import OtherVerb, advising_on_keywords, warn_of_familiar_attributes
 from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import (
     accepting_term,
-    as_seconds,
     check_duration,
     check_plain_callables,
     check_time_limit,
@@ -47,7 +48,7 @@ from politics.runtime.validation import (
 from politics.scheduling.dispatcher import Dispatcher, ScheduledJob
 from politics.settings import choose_store, open_store
 from politics.worker.attempts import Retry, read_on_error
-from politics.worker.cron.schedule import Every, Schedule, cron_schedule
+from politics.worker.cron.schedule import Every, Schedule, Zone, cron_schedule
 from politics.worker.cron.ticks import make_rules
 from politics.worker.leadership import ShadowableProperty, read_leader
 from politics.worker.options import check_handover_options, check_policies, read_flag
@@ -85,7 +86,8 @@ class Scheduler(Daemon):
     The first free process runs each tick. If it dies, another one reruns the tick with `term.takeover` set. The job
     `bill` holds the lease `shop/bill` while it runs.
 
-    Durations are seconds or `timedelta`s. The constructor does no I/O.
+    The constructor does no I/O.
+    Durations are seconds, `timedelta`s or text such as `"5m"`.
 
     Args:
         name: the prefix of the lease names. Printable, and the same in every process.
@@ -114,13 +116,14 @@ class Scheduler(Daemon):
     leader_priority: int = 0
     announce: bool = True
     fast_failover: bool = False
-    _timezone: str = "UTC"
+    _timezone: Zone = "UTC"
     _on_error: str | Retry = "done"
     _time_limit: float | None = None
     _run: Dispatcher | None = None
     _read_by_constructor = ("group", "servers", "store", "lease_ttl", "fast_failover")
     _read_at_start = ("threads", "grace", "finish_on_stop", "leader_priority", "announce")
 
+    @advising_on_keywords
     def __init__(
         self,
         name: str,
@@ -135,7 +138,7 @@ class Scheduler(Daemon):
         fast_failover: bool | None = None,
         announce: bool | None = None,
         on_event: OnEvent | None = None,
-        timezone: str = "UTC",
+        timezone: Zone = "UTC",
         on_error: str | Retry = "done",
         time_limit: Duration | None = None,
     ) -> None:
@@ -145,6 +148,7 @@ class Scheduler(Daemon):
         settings = {"servers": servers, "store": store, "lease_ttl": lease_ttl, "threads": threads, "grace": grace}
         job_defaults = {"timezone": timezone, "on_error": on_error, "time_limit": time_limit}
         warn_of_class_settings(self, {**settings, **job_defaults})
+        warn_of_familiar_attributes(self, Scheduler, [*settings, *job_defaults])
         if timezone != "UTC":
             cron_schedule("@daily", timezone)  # validates it
         check_policies("rerun", on_error, "tick")
@@ -153,7 +157,7 @@ class Scheduler(Daemon):
         self.grace: Duration = check_duration("grace", grace)
         self._set_handover_options(finish_on_stop, leader_priority)
         self.fast_failover = self.fast_failover if fast_failover is None else fast_failover
-        self.policy = LeasePolicy(ttl=as_seconds(lease_ttl, "lease_ttl"), fast_failover=self.fast_failover)
+        self.policy = LeasePolicy(ttl=total_seconds(lease_ttl, "lease_ttl"), fast_failover=self.fast_failover)
         if announce is not None:
             self.announce = announce
             self.announce = read_flag(self, "announce")
@@ -167,11 +171,12 @@ class Scheduler(Daemon):
             self.on_event = on_event  # type: ignore[assignment, method-assign]
         self._record_settings()
 
+    @advising_on_keywords
     def cron(
         self,
         expression: str | Sequence[str],
         *extra: Never,
-        timezone: str = _INHERITED,
+        timezone: Zone = _INHERITED,
         catch_up: str = "latest",
         deadline: Duration | None = None,
         jitter: Duration = 0.0,
@@ -187,7 +192,7 @@ class Scheduler(Daemon):
         Args:
             expression: five fields, six with seconds first, or an alias such as `@daily`. Or a list of them, in which
                 `"@start"` also runs the job once when its group starts.
-            timezone: the time zone of the expression.
+            timezone: the time zone of the expression, as a name or a `ZoneInfo`.
             catch_up: which missed ticks run: `"latest"`, `"all"` (up to 100) or `"skip"` (none).
             deadline: skip a tick that is later than this (default: no deadline).
             jitter: delay each tick by up to this long. The delay is a hash of the job and the tick.
@@ -213,6 +218,7 @@ class Scheduler(Daemon):
         schedule = cron_schedule(expression, self._timezone if timezone is _INHERITED else timezone)
         return self._add(schedule, catch_up, deadline, jitter, on_failover, on_error, name, time_limit)
 
+    @advising_on_keywords
     def every(
         self,
         seconds: Duration,
@@ -236,7 +242,7 @@ class Scheduler(Daemon):
         """
         if callable(seconds):
             raise BadPolicy(_missing_schedule_message("every", seconds, "60"))
-        schedule = Every(as_seconds(seconds, "the interval"), at_start=at_start)
+        schedule = Every(seconds, at_start=at_start)
         return self._add(schedule, catch_up, deadline, jitter, on_failover, on_error, name, time_limit)
 
     def _add(
@@ -256,7 +262,7 @@ class Scheduler(Daemon):
         check_policies(on_failover, on_error, "tick")
         limit = self._time_limit if time_limit is _INHERITED else check_time_limit(time_limit)
         options: dict[str, Any] = {"catch_up": catch_up, "rerun": on_failover == "rerun"}
-        options |= {"deadline": as_seconds(deadline, "deadline"), "jitter": as_seconds(jitter, "jitter")}
+        options |= {"deadline": total_seconds(deadline, "deadline"), "jitter": total_seconds(jitter, "jitter")}
         make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # validates the settings
 
         def decorate(work: F) -> F:
@@ -300,7 +306,7 @@ class Scheduler(Daemon):
             open_store(choose_store(store, servers))
             self._servers, self._store = servers, store
         if lease_ttl is not None or fast_failover is not None:
-            ttl = self.policy.ttl if lease_ttl is None else as_seconds(lease_ttl, "lease_ttl")
+            ttl = self.policy.ttl if lease_ttl is None else total_seconds(lease_ttl, "lease_ttl")
             fast = self.fast_failover if fast_failover is None else fast_failover
             self.policy = LeasePolicy(ttl=ttl, fast_failover=fast)
             if self._settings_in_use:  # or the assignment below would be reported as having no effect
@@ -356,6 +362,9 @@ class Scheduler(Daemon):
         """
         run_in_foreground([self], "run()")
 
+    if not TYPE_CHECKING:
+        process = OtherVerb("run")
+
     def _lease_register(self) -> Register:
         return open_shared_store(choose_store(self._store, self._servers))
 
@@ -385,6 +394,7 @@ class Scheduler(Daemon):
     def _make_announcer(self, register: Register, *, closes: bool) -> "Membership | None":
         if not read_flag(self, "announce"):
             return None
+        check_name_clash("discovery")
         from politics.peers.membership import SchedulerMembership  # deferred, because it loads mDNS
 
         return SchedulerMembership(self.group, register, closes=closes)

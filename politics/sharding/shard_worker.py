@@ -2,19 +2,19 @@
 
 import functools
 from collections.abc import Callable, Sequence
-from typing import Any, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from election import BadPolicy, Candidate, Event, LeasePolicy, Register
-from election.durations import Duration
+from election.durations import Duration, total_seconds
 from election.events import OnEvent
 from election.record import check_name
 from election.validation import check_number, is_number
 from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.runtime.daemon import Daemon, run_in_foreground
+from politics.runtime.familiar_names import OtherVerb
 from politics.runtime.ignored_settings import warn_ignored
 from politics.runtime.validation import (
-    as_seconds,
     check_duration,
     check_job,
     check_misspellings,
@@ -60,7 +60,8 @@ class ShardWorker(Member, Daemon):
         Indexer().process()
 
     When a worker joins or leaves, only the shards that have to move are reassigned. Settings are class attributes, and
-    keyword arguments override them. Durations are seconds or `timedelta`s. The constructor does no I/O.
+    keyword arguments override them. The constructor does no I/O.
+    Durations are seconds, `timedelta`s or text such as `"5m"`.
 
     Args:
         group: the name shared by all the workers. Required. Printable, at most 75 bytes.
@@ -96,7 +97,7 @@ class ShardWorker(Member, Daemon):
         check_misspellings(self, ShardWorker, METHODS)
         self._effective_time_limit = time_limit_of(self, set_options(self, options, ShardOptions))
         _check_options(self)
-        self.policy = _lease_policy(as_seconds(self.lease_ttl, "lease_ttl"), self.fast_failover)
+        self.policy = _lease_policy(total_seconds(self.lease_ttl, "lease_ttl"), self.fast_failover)
         self._register = open_store(choose_store(self.store, self.servers))
         self._record_settings()
 
@@ -112,6 +113,9 @@ class ShardWorker(Member, Daemon):
             SystemExit: the job raised it, or did not return within `grace` (status 124).
         """
         run_in_foreground([self], "process()")
+
+    if not TYPE_CHECKING:
+        run = OtherVerb("process")
 
     @property
     def owned(self) -> tuple[int, ...]:

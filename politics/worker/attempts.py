@@ -8,14 +8,14 @@ The counts are stored in the lease record, so they survive failovers. Each slot 
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from election.durations import YEAR_SECONDS, Duration, to_seconds
 from election.errors import BadPolicy
 from election.record import MAX_NUMBER, Record, State
-from election.validation import check_number
+from election.validation import check_number, quoted
 
 MAX_CRASHES = 5
 """A slot or tick is marked as failed after this many crashes."""
@@ -30,7 +30,7 @@ MAX_ERRORS = 999_999
 class Retry:
     """An `on_error` policy: retry a failed run a few times, with exponential backoff, and then give up.
 
-        on_error = Retry(retries=3, backoff=60, max_backoff=600, on=(ConnectionError, TimeoutError))
+        on_error = Retry(retries=3, backoff=60, max_backoff=600, on=(httpx.TransportError, TimeoutError))
 
     Any worker may run a retry. `term.attempt` counts the runs, and `term.takeover` is set. A retry is dropped if the
     next tick or iteration comes first.
@@ -40,7 +40,8 @@ class Retry:
         backoff: the delay before the first retry. It doubles each time, and jitter shortens it by up to half.
         max_backoff: the longest delay (default: no limit).
         on: retry only these exception classes (default: any). An exception group matches if one of its members does,
-            and an exceeded `time_limit` counts as a `TimeoutError`.
+            and an exceeded `time_limit` counts as a `TimeoutError`. An error's cause is not considered, so name your
+            client's own classes: most clients do not raise the built-in `ConnectionError`.
 
     Raises:
         BadPolicy: an argument is invalid.
@@ -60,7 +61,7 @@ class Retry:
         if self.on is not None:
             classes = tuple(self.on) if isinstance(self.on, tuple | list | set | frozenset) else (self.on,)
             if not classes or not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
-                raise BadPolicy(f"on must be exception classes, such as (ConnectionError, OSError), not {self.on!r}")
+                raise BadPolicy(f"on must be exception classes, such as (OSError, KeyError), not {quoted(self.on)}")
             object.__setattr__(self, "on", classes)
 
     def __repr__(self) -> str:
@@ -76,6 +77,25 @@ class Retry:
         if not isinstance(self.on, tuple) or isinstance(error, self.on):
             return True
         return isinstance(error, BaseExceptionGroup) and any(map(self.matches, error.exceptions))
+
+
+def explain_mismatch(policy: Retry, error: BaseException | None) -> str:
+    """Return why `policy` does not retry `error`. If one of its causes would match, name the class to add."""
+    for cause in _causes(error):
+        if policy.matches(cause):
+            name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
+            return f"only its cause, {type(cause).__name__}, matches Retry(on=...); to retry it, add {name}"
+    return "this kind of error is not retried"
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield the errors that led to this one. Hidden ones count, because HTTP clients hide the socket's error."""
+    seen = set()  # a chain can be a cycle
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        error = error.__cause__ or error.__context__
+        if error is not None:
+            yield error
 
 
 def _restore_retry(retry: Retry, state: Sequence[object]) -> None:

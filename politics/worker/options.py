@@ -13,7 +13,7 @@ from politics._compat.subclasses import shadowed_settings
 from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
 from politics.runtime.validation import check_duration
 from politics.worker.attempts import Retry
-from politics.worker.cron.schedule import cron_schedule, zone_name
+from politics.worker.cron.schedule import Zone, cron_schedule, zone_name
 from politics.worker.cron.ticks import TickPolicy, make_rules
 from politics.worker.priority import MAX_PRIORITY
 
@@ -28,7 +28,7 @@ class WorkerOptions(TypedDict, total=False):
     group: str | None
     iteration_length: Duration | None
     schedule: str | Sequence[str] | None
-    timezone: str | None
+    timezone: Zone | None
     catch_up: str | None
     deadline: Duration | None
     jitter: Duration | None
@@ -79,6 +79,7 @@ def check_options(worker: Any, defaults: type, given: Collection[str]) -> dict[s
     _warn_of_stray_commas(worker, given)
     for name in ("iteration_length", "grace"):
         check_duration(name, getattr(worker, name))
+    sets_sticky = "sticky" in given or _is_set_by_subclass(worker, "sticky", defaults)
     for name in ("sticky", "announce"):
         setattr(worker, name, read_flag(worker, name))
     check_handover_options(worker.finish_on_stop, worker.leader_priority)
@@ -89,13 +90,22 @@ def check_options(worker: Any, defaults: type, given: Collection[str]) -> dict[s
         warn_ignored(worker, name, reason)
         settings[name] = getattr(defaults, name)
     check_policies(worker.on_failover, settings.pop("on_error"), "iteration")
+    if sets_sticky and not worker.sticky and settings["schedule"] is not None:
+        log_warning(f"{type(worker).__name__}.sticky = False is ignored: with a schedule, the leader stays the same")
     return settings
+
+
+def _is_set_by_subclass(worker: object, name: str, defaults: type) -> bool:
+    owner = next(cls for cls in type(worker).__mro__ if name in vars(cls))
+    return owner is not defaults
 
 
 def check_policies(on_failover: str, on_error: str | Retry, unit: str) -> None:
     """Raise `BadPolicy` if these settings are invalid or conflict. `unit` is "iteration" or "tick"."""
     if on_failover not in ("rerun", "skip"):
         raise BadPolicy(f"on_failover must be 'rerun' or 'skip', not {quoted(on_failover)}")
+    if on_error is Retry:  # type: ignore[comparison-overlap]
+        raise BadPolicy("on_error must be an instance of Retry. Add brackets, as in on_error=Retry()")
     if not isinstance(on_error, Retry) and on_error not in ("done", "retry"):
         raise BadPolicy(f"on_error must be 'done' or 'retry', not {quoted(on_error)}. For a limit, use Retry(...)")
     if on_error != "done" and on_failover == "skip":

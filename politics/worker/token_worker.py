@@ -12,21 +12,23 @@ An iteration is called a slot with `iteration_length`, and a tick with a `schedu
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, ClassVar, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 
 from election import Candidate, Event, LeasePolicy, Register
 from election.candidate import Leader
-from election.durations import Duration
+from election.durations import Duration, total_seconds
 from election.stores import address_of
 from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result
 from politics.runtime.daemon import Daemon, run_in_foreground
-from politics.runtime.validation import as_seconds, check_duration, check_job, check_misspellings, time_limit_of
+from politics.runtime.familiar_names import OtherVerb
+from politics.runtime.validation import check_duration, check_job, check_misspellings, time_limit_of
 from politics.settings import choose_store, open_store
 from politics.worker.agenda import Agenda, SlotAgenda
 from politics.worker.attempts import Retry
 from politics.worker.campaign import TokenRun
 from politics.worker.cron.agenda import TickAgenda
+from politics.worker.cron.schedule import Zone
 from politics.worker.executor import Work
 from politics.worker.history.writer import HistoryWriter
 from politics.worker.leadership import ShadowableProperty, read_leader
@@ -48,7 +50,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
 
     iteration_length: Duration = 60.0
     schedule: str | Sequence[str] | None = None
-    timezone: str = "UTC"
+    timezone: Zone = "UTC"
     catch_up: str = "latest"
     deadline: Duration | None = None
     jitter: Duration = 0.0
@@ -75,7 +77,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
         schedule = check_options(self, GroupWorker, given)
         self._effective_time_limit = time_limit_of(self, given)
         check_member(self)
-        self.policy = LeasePolicy(ttl=as_seconds(self.lease_ttl, "lease_ttl"), fast_failover=self.fast_failover)
+        self.policy = LeasePolicy(ttl=total_seconds(self.lease_ttl, "lease_ttl"), fast_failover=self.fast_failover)
         self._tick_rules = read_schedule(self, GroupWorker, **schedule)
         self._register = open_store(choose_store(self.store, self.servers))
         self._init_process_state()
@@ -96,6 +98,9 @@ class GroupWorker(Member, Daemon, Generic[W]):
             SystemExit: the job raised it, or did not return within `grace` (status 124).
         """
         run_in_foreground([self], "process()", work)
+
+    if not TYPE_CHECKING:
+        run = OtherVerb("process")
 
     def start(self, work: W | None = None) -> None:
         """Start the worker in the background and return immediately. `with worker:` starts and stops it.
@@ -183,7 +188,7 @@ class GroupWorker(Member, Daemon, Generic[W]):
 
     def __repr__(self) -> str:
         scheduled = isinstance(self.schedule, str) or getattr(self, "_tick_rules", None)
-        length = as_seconds(self.iteration_length, "iteration_length")
+        length = total_seconds(self.iteration_length, "iteration_length")
         timing = f"schedule={self.schedule!r}" if scheduled else f"iteration_length={length:g}"
         return f"<{type(self).__name__} group={self.group!r} {timing}>"
 
@@ -201,8 +206,8 @@ class TokenWorker(GroupWorker[Work | Callable[[], object]]):
         Billing(servers=["cache.example.com:11211"]).process()
 
     Override `perform`, or pass a function to `process`. Settings are class attributes, and keyword arguments override
-    them. Durations are seconds or `timedelta`s. The constructor does no I/O, and a worker that is not running can be
-    pickled.
+    them. Durations are seconds, `timedelta`s or text such as `"5m"`. The constructor does no I/O, and a worker that is
+    not running can be pickled.
 
     Args:
         group: the name shared by the workers that compete for the job. Required. Printable, at most 80 bytes.
@@ -210,7 +215,7 @@ class TokenWorker(GroupWorker[Work | Callable[[], object]]):
         schedule: a cron expression, instead of `iteration_length`. Five fields, six with seconds first, or an alias
             such as `@daily`. Each scheduled time is a tick, and runs once. A list combines several expressions, and
             `"@start"` in it also runs the job once when the group starts.
-        timezone: the time zone of the schedule (default `"UTC"`).
+        timezone: the time zone of the schedule, as a name or a `ZoneInfo` (default `"UTC"`).
         catch_up: which missed ticks run: `"latest"` (default), `"all"` (up to 100) or `"skip"` (none).
         deadline: skip a tick that is later than this (default: no deadline).
         jitter: delay each tick by up to this long, to spread out groups with the same schedule (default 0). The delay

@@ -14,7 +14,7 @@ from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
 
 
-def failure(folder: Path, code: str = "from politics import TokenWorker") -> str:
+def failure(folder: Path, code: str = "from politics import Registry") -> str:
     """Run code in a directory, and return the last line of its traceback."""
     command = [sys.executable, "-c", code]
     run = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=DEADLINE)
@@ -29,7 +29,22 @@ def test_shadowing_module_is_named(tmp_path: Path, path: str) -> None:
     name = Path(path).parts[0].removesuffix(".py")
     expected = f"ImportError: politics needs its package {name!r}, but {file} shadows it"
     assert failure(tmp_path).startswith(expected)
-    assert failure(tmp_path, f"import {name}, politics; politics.StoreUnavailable").startswith(expected)
+    assert failure(tmp_path, f"import {name}, politics; politics.ServiceNotFound").startswith(expected)
+
+
+def test_own_discovery_module_blocks_only_what_needs_ours(tmp_path: Path) -> None:
+    (tmp_path / "discovery.py").write_text("OWN = True")
+    works = """
+import discovery
+from politics import Lock, Scheduler, TokenWorker, lead
+jobs = Scheduler("shop", store="memory://", announce=False)
+jobs.every(60)(print)
+with Lock("a", store="memory://"), jobs:
+    assert discovery.OWN
+"""
+    assert failure(tmp_path, works) == ""
+    for code in (works.replace("announce=False", "announce=True"), "from politics import Shared"):
+        assert str(tmp_path / "discovery.py") in failure(tmp_path, code)
 
 
 def test_discovery_reports_the_same_clash(tmp_path: Path) -> None:

@@ -1,0 +1,111 @@
+"""Advice for names that people know from our decorators and options or from other libraries, but that do nothing here.
+
+An attribute only causes a warning, because it may belong to the application. A keyword argument is an error.
+"""
+
+import functools
+import inspect
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, ParamSpec, TypeVar
+
+from election.validation import quoted
+from politics._compat.subclasses import uses_attribute
+from politics.runtime.ignored_settings import warn_ignored
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+SETTING_FOR = {
+    "cron": "schedule",
+    "crontab": "schedule",
+    "every": "iteration_length",
+    "interval": "iteration_length",
+    "period": "iteration_length",
+    "retries": "on_error",
+    "max_retries": "on_error",
+    "backoff": "on_error",
+    "timeout": "time_limit",
+    "ttl": "lease_ttl",
+    "tz": "timezone",
+    "store_url": "store",
+}
+"""A familiar name -> the setting that does what it suggests."""
+_TIMEDELTA_UNITS = ("weeks", "days", "hours", "minutes", "seconds", "milliseconds")
+_CRON_FIELDS = {"second", "minute", "hour", "day", "month", "day_of_week"}
+
+
+def warn_of_familiar_attributes(worker: object, base: type, settings: Collection[str]) -> None:
+    """Warn about a class attribute such as `cron`, unless the class uses it or also sets the real setting.
+
+    Args:
+        worker: an instance of the application's class.
+        base: the library class.
+        settings: the names of the settings that `base` has.
+    """
+    cls = type(worker)
+    defined: dict[str, object] = {}
+    for owner in reversed(cls.__mro__):
+        if owner not in base.__mro__:
+            defined.update(vars(owner))
+    for name, setting in SETTING_FOR.items():
+        value = defined.get(name)
+        is_data = value is not None and not hasattr(value, "__get__")
+        has_setting = setting in defined or setting in vars(worker)
+        if not is_data or has_setting or uses_attribute(cls, name):
+            continue
+        if setting in settings:
+            warn_ignored(worker, name, f"the setting is {_spelling(name)}")
+        else:
+            warn_ignored(worker, name, f"{base.__name__} has no such setting")
+
+
+def advise_on_keywords(keywords: Mapping[str, object], known: Collection[str]) -> str:
+    """Return what to write instead of the keyword arguments that are not `known`, or "" if there is no advice."""
+    unknown = [name for name in keywords if name not in known]
+    if "seconds" in known and any(name in _TIMEDELTA_UNITS for name in unknown):
+        units = ", ".join(f"{name}={quoted(keywords[name])}" for name in _TIMEDELTA_UNITS if name in keywords)
+        return f"Write every(timedelta({units})), or pass text such as '5m'"
+    if "expression" in known and _CRON_FIELDS.intersection(unknown):
+        return "Write a cron expression, as in cron('30 3 * * *') for 03:30 every day"
+    for name in unknown:
+        if SETTING_FOR.get(name) in known:
+            return f"Instead of {name}, write {_spelling(name)}"
+    return ""
+
+
+def advising_on_keywords(method: Callable[P, T]) -> Callable[P, T]:
+    """Make a method's `TypeError` for a familiar keyword argument say what to write instead."""
+    known = inspect.signature(method).parameters
+
+    @functools.wraps(method)
+    def advising(*arguments: P.args, **keywords: P.kwargs) -> T:
+        if advice := advise_on_keywords(keywords, known):
+            unknown = ", ".join(name for name in keywords if name not in known)
+            raise TypeError(f"{method.__qualname__}() does not take {unknown}. {advice}")
+        return method(*arguments, **keywords)
+
+    return advising
+
+
+class OtherVerb:
+    """Stands for `run` on a worker or `process` on a `Scheduler`. It is missing, but the error names the right one."""
+
+    def __init__(self, right: str) -> None:
+        self._right = right
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._owner: Any = owner
+        self._name = name
+
+    def __get__(self, instance: object, cls: type) -> Any:
+        later_bases = super(self._owner, cls if instance is None else instance)
+        if hasattr(later_bases, self._name):  # the application's own mixin, such as `threading.Thread`
+            return getattr(later_bases, self._name)
+        raise AttributeError(f"{cls.__name__} has no {self._name}(). Call {self._right}(), which blocks, or start()")
+
+
+def _spelling(name: str) -> str:
+    setting = SETTING_FOR[name]
+    if setting == "on_error":
+        return "on_error=Retry(retries=3, backoff=60)"
+    return setting

@@ -1,0 +1,120 @@
+"""What people naturally type either works, or gets a message that says what to write."""
+
+import threading
+from datetime import UTC, datetime, timedelta, timezone
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from politics import BadPolicy, Retry, Scheduler, ShardWorker, TokenWorker
+
+
+def make(base: type = TokenWorker, /, **attributes: Any) -> Any:
+    return type("Billing", (base,), {"group": "billing", "store": "memory://familiar", **attributes})()
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "advice"),
+    [
+        ("cron", "0 3 * * *", "schedule"),
+        ("every", 86400, "iteration_length"),
+        ("interval", timedelta(days=1), "iteration_length"),
+        ("retries", 3, "Retry("),
+        ("timeout", "5m", "time_limit"),
+        ("tz", ZoneInfo("Europe/Berlin"), "timezone"),
+        ("on_error", Retry, "Retry()"),
+    ],
+)
+def test_attribute_without_effect_is_reported(
+    name: str, value: object, advice: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    make(**{name: value})
+    assert f"Billing.{name} is ignored" in caplog.text
+    assert advice in caplog.text
+
+
+def test_other_kinds_of_worker_report_it_too(caplog: pytest.LogCaptureFixture) -> None:
+    make(ShardWorker, shards=1, timeout=5, cron="@daily")
+    type("Shop", (Scheduler,), {"tz": "Europe/Berlin"})("shop")
+    for expected in ("Billing.timeout", "time_limit", "Billing.cron", "Shop.tz"):
+        assert expected in caplog.text
+    assert "schedule" not in caplog.text  # a ShardWorker has none
+
+
+def test_attribute_that_the_class_uses_is_not_reported(caplog: pytest.LogCaptureFixture) -> None:
+    make(timeout=5, perform=lambda self: self.timeout)
+    make(interval=30, iteration_length=30)
+    make(retries=lambda self: 3)
+    make(schedule="@daily")
+    assert not caplog.records
+
+
+def test_sticky_false_with_a_schedule_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+    make(schedule="@daily", sticky=False)
+    assert "Billing.sticky" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("call", "advice"),
+    [
+        (lambda jobs: jobs.every(minutes=5), "timedelta(minutes=5)"),
+        (lambda jobs: jobs.every(seconds=30, hours=1), "timedelta(hours=1, seconds=30)"),
+        (lambda jobs: jobs.every(60, timeout=5), "time_limit"),
+        (lambda jobs: jobs.cron("@daily", retries=3), "on_error=Retry("),
+        (lambda jobs: jobs.cron(hour=3), "* * *"),
+        (lambda _: Scheduler("shop", tz="UTC"), "write timezone"),
+        (lambda _: TokenWorker(group="billing", cron="@daily"), "write schedule"),
+    ],
+)
+def test_keyword_error_shows_what_to_write(call: Any, advice: str) -> None:
+    with pytest.raises(TypeError) as error:
+        call(Scheduler("shop"))
+    assert advice in str(error.value)
+
+
+def test_retry_without_brackets_is_rejected_as_an_argument() -> None:
+    with pytest.raises(BadPolicy, match=r"Retry\(\)"):
+        Scheduler("shop", on_error=Retry)
+
+
+def test_wrong_verb_names_the_right_one() -> None:
+    with pytest.raises(AttributeError, match=r"process\(\)"):
+        make().run()
+    with pytest.raises(AttributeError, match=r"run\(\)"):
+        Scheduler("shop").process()
+
+
+def test_run_of_a_later_base_class_is_still_found() -> None:
+    assert type("Both", (TokenWorker, threading.Thread), {}).run is threading.Thread.run
+
+
+def test_workers_and_schedulers_take_durations_as_text() -> None:
+    jobs = Scheduler("shop", lease_ttl="1m", grace="30", time_limit="2h")
+    jobs.every("5m", name="poll", deadline="1m", jitter="10s", on_error=Retry(backoff="1m", max_backoff="1h"))(print)
+    rules = jobs.jobs["shop/poll"].rules
+    assert (jobs.policy.ttl, jobs.grace, rules.deadline, rules.jitter) == (60, 30, 60_000, 10_000)
+    assert next(rules.schedule.after(0)) == 300_000
+    worker = make(iteration_length="1h", lease_ttl="30s", grace="1m")
+    assert worker.policy.ttl == 30
+    assert "iteration_length=3600" in repr(worker)
+
+
+@pytest.mark.parametrize(("zone", "hour"), [(ZoneInfo("Europe/Berlin"), 2), (UTC, 3)])
+def test_time_zone_can_be_an_object(zone: Any, hour: int) -> None:
+    jobs = Scheduler("shop", timezone=zone)
+    jobs.cron(["0 3 * * *"], name="bill")(print)
+    for rules in (jobs.jobs["shop/bill"].rules, make(schedule="0 3 * * *", timezone=zone)._tick_rules):
+        assert next(rules.schedule.after(0)) == datetime(1970, 1, 1, hour, tzinfo=UTC).timestamp() * 1000
+
+
+def test_fixed_offset_is_rejected() -> None:
+    with pytest.raises(BadPolicy, match="ZoneInfo"):
+        Scheduler("shop", timezone=timezone(timedelta(hours=1)))
+
+
+@pytest.mark.parametrize("setting", ["lease_ttl", "schedule", "on_failover", "leader_priority"])
+def test_error_quotes_at_most_a_line(setting: str) -> None:
+    with pytest.raises(BadPolicy, match=setting) as error:
+        make(**{setting: "wrong\n" * 1000})
+    assert len(str(error.value)) < 300
