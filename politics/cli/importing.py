@@ -16,6 +16,7 @@ from typing import Any
 import typer
 
 from politics.cli.logs import reenable_logging
+from politics.cli.namesakes import reporting_namesakes
 
 log = logging.getLogger("politics")
 
@@ -46,14 +47,15 @@ def import_application(location: str) -> ModuleType:
     Raises:
         typer.BadParameter: the file or module does not exist.
     """
-    try:
-        module = _import(location)
-        _set_up_django()
-    except Exception as exc:
-        if type(exc).__name__ != "AppRegistryNotReady":
-            raise
-        importlib.import_module("django").setup()
-        module = _import(location)
+    with reporting_namesakes(location):
+        try:
+            module = _import(location)
+            _set_up_django()
+        except Exception as exc:
+            if type(exc).__name__ != "AppRegistryNotReady":
+                raise
+            importlib.import_module("django").setup()
+            module = _import(location)
     reenable_logging()
     if len(copies := _loaded_from(Path(getattr(module, "__file__", None) or location))) > 1:
         names = sorted((copy.__name__ for copy in copies), key=len)

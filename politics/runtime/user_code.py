@@ -11,6 +11,7 @@ from election.runtime.loggers import enable_loggers
 from politics.runtime import django
 from politics.runtime.error_text import causes_of, message_of
 from politics.runtime.outcome import MainThreadEnded, WorkNeverRan
+from politics.runtime.reloader import warn_if_in_reloader_parent
 from politics.runtime.validation import describe_unrun_result
 
 log = logging.getLogger("politics")
@@ -27,6 +28,7 @@ def user_code(*, shared: bool = False, last: bool = False) -> Iterator[None]:
         last: the thread exits after the block, so release everything that it holds.
     """
     if not shared:
+        warn_if_in_reloader_parent()
         django.close_stale_connections()
     try:
         yield

@@ -8,7 +8,7 @@ The counts are stored in the lease record, so they survive failovers. Each slot 
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
@@ -16,6 +16,7 @@ from election.durations import YEAR_SECONDS, Duration, to_seconds
 from election.errors import BadPolicy
 from election.record import MAX_NUMBER, Record, State
 from election.validation import check_number, quoted
+from politics.runtime.error_text import causes_of
 
 MAX_CRASHES = 5
 """A slot or tick is marked as failed after this many crashes."""
@@ -79,23 +80,13 @@ class Retry:
         return isinstance(error, BaseExceptionGroup) and any(map(self.matches, error.exceptions))
 
 
-def explain_mismatch(policy: Retry, error: BaseException | None) -> str:
+def explain_mismatch(policy: Retry, error: BaseException) -> str:
     """Return why `policy` does not retry `error`. If one of its causes would match, name the class to add."""
-    for cause in _causes(error):
+    for cause in causes_of(error):
         if policy.matches(cause):
             name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
             return f"only its cause, {type(cause).__name__}, matches Retry(on=...); to retry it, add {name}"
     return "this kind of error is not retried"
-
-
-def _causes(error: BaseException | None) -> Iterator[BaseException]:
-    """Yield the errors that led to this one. Hidden ones count, because HTTP clients hide the socket's error."""
-    seen = set()  # a chain can be a cycle
-    while error is not None and id(error) not in seen:
-        seen.add(id(error))
-        error = error.__cause__ or error.__context__
-        if error is not None:
-            yield error
 
 
 def _restore_retry(retry: Retry, state: Sequence[object]) -> None:

@@ -98,3 +98,20 @@ def test_politics_run_works_next_to_a_shadowing_file(tmp_path: Path) -> None:
     for target in ("jobs.py:Job", "jobs:Job"):
         ended = politics("run", target, "--store", "memory://", cwd=tmp_path)
         assert (ended.status, "Job needs a group" in ended.err) == (2, True)
+
+
+@pytest.mark.parametrize("code", ["import discovery", "def job():\n    from discovery import scan", "import helper"])
+def test_politics_run_refuses_to_replace_a_module_that_is_used(tmp_path: Path, code: str) -> None:
+    (tmp_path / "discovery.py").write_text("def scan(): pass")
+    (tmp_path / "helper.py").write_text("import discovery as network")
+    (tmp_path / "jobs.py").write_text(f"{code}\nfrom politics import TokenWorker\nclass Job(TokenWorker): pass")
+    ended = politics("run", "jobs.py:Job", "--store", "memory://", cwd=tmp_path)
+    assert ended.status == 2
+    assert "Rename" in ended.err
+    assert "needs a group" not in ended.err
+
+
+def test_python_m_politics_works_next_to_a_shadowing_file(tmp_path: Path) -> None:
+    (tmp_path / "discovery.py").touch()
+    command = [sys.executable, "-m", "politics", "next", "@daily"]
+    assert subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=DEADLINE).returncode == 0
