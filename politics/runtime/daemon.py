@@ -314,6 +314,7 @@ def _supervise(runs: list[Run], get: Callable[[float], int], manager: ServiceMan
         for run in runs:
             run.ask_to_stop(reason)
     timeout = max((run.shut_down(reason) for run in runs), default=0.0)
+    manager.extend_stop_timeout(timeout)
     asked_at = SystemClock().now()
     while running:
         second = _next_signal(get, manager, asked_at + timeout)

@@ -8,6 +8,10 @@ import socket
 
 log = logging.getLogger("politics")
 
+EXIT_SECONDS = 10.0
+"""The time to release leases and exit, after the jobs have had their grace period."""
+MAX_EXTENSION_SECONDS = 365 * 24 * 3600
+
 
 class ServiceManager:
     """A client of the notification socket. Errors are logged, never raised.
@@ -26,6 +30,11 @@ class ServiceManager:
         self._error_level = logging.WARNING  # only for the first error
         self.period = watchdog / 2 if address and watchdog > 0 and pid in (0, os.getpid(), os.getppid()) else math.inf
         """Seconds between watchdog pings."""
+
+    def extend_stop_timeout(self, seconds: float) -> None:
+        """Ask not to be killed while jobs take `seconds` to stop. systemd keeps `TimeoutStopSec=` if that is longer."""
+        extension = min(seconds + EXIT_SECONDS, MAX_EXTENSION_SECONDS)
+        self.notify(f"EXTEND_TIMEOUT_USEC={round(extension * 1e6)}")
 
     def notify(self, state: str) -> None:
         """Send one state, such as `READY=1`."""

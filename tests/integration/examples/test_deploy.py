@@ -2,8 +2,11 @@
 
 import contextlib
 import http.client
+import json
+import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -21,6 +24,7 @@ from tests.support.processes import ROOT, free_port, running
 from tests.support.waiting import DEADLINE, until
 
 DEPLOY = ROOT / "deploy"
+UNIT = (DEPLOY / "politics@.service").read_text()
 MAILER = ROOT / "examples" / "recipes" / "mailer.py"
 POLITICS = Path(sys.executable).with_name("politics")
 
@@ -34,11 +38,22 @@ def adapted(words: list[str], port: int) -> list[str]:
 def container() -> dict[str, list[list[str]]]:
     """Parse the Containerfile into arguments by instruction."""
     found: dict[str, list[list[str]]] = {}
-    for line in (DEPLOY / "Containerfile").read_text().splitlines():
+    for line in (DEPLOY / "Containerfile").read_text().replace("\\\n", "").splitlines():
         if line and not line.startswith("#"):
             instruction, *words = line.split()
             found.setdefault(instruction, []).append(words)
     return found
+
+
+def exec_form(instruction: str) -> list[str]:
+    """Return the command of a Containerfile instruction, without the options before it."""
+    text = " ".join(container()[instruction][0])
+    return list(json.loads(text[text.index("[") :]))
+
+
+def unit_setting(name: str) -> list[str]:
+    """Return each value that the systemd unit gives a setting."""
+    return re.findall(rf"^{name}=(.*)$", UNIT, re.MULTILINE)
 
 
 def manifests(file: str = "kubernetes.yaml") -> dict[tuple[str, str], dict[str, Any]]:
@@ -47,24 +62,80 @@ def manifests(file: str = "kubernetes.yaml") -> dict[tuple[str, str], dict[str, 
     return {(document["kind"], document["metadata"]["name"]): document for document in documents}
 
 
-def test_systemd_unit_is_valid_and_its_command_sends_notifications(tmp_path: Path, old_store: str) -> None:
-    text = (DEPLOY / "politics@.service").read_text()
-    output = dict(re.findall(r"^(\w+)=(.*)$", text, re.MULTILINE))
-    assert "%i" in output["User"], "otherwise all instances share one dynamic user"
-    program = output["ExecStart"].split()[0]
-    (tmp_path / "politics@.service").write_text(text.replace(program, sys.executable))
+def test_systemd_unit_is_valid(tmp_path: Path) -> None:
+    assert "%i" in unit_setting("User")[0], "otherwise all instances share one dynamic user"
+    program = unit_setting("ExecStart")[0].split()[0]
+    (tmp_path / "politics@.service").write_text(UNIT.replace(program, sys.executable))
     verify = ["systemd-analyze", "verify", str(tmp_path / "politics@mailer.service")]
     done = subprocess.run(verify, capture_output=True, text=True, timeout=DEADLINE)
-    assert "politics@" not in done.stderr, done.stderr
-    (command,) = re.findall(r"^# +COMMAND=(.*)$", text, re.MULTILINE)
+    assert done.returncode == 0, done.stderr
+    assert "politics@" not in done.stderr, done.stderr  # an unknown setting is only a warning
+
+
+def test_command_of_the_unit_sends_notifications(tmp_path: Path, old_store: str) -> None:
+    (command,) = re.findall(r"^# +COMMAND=(.*)$", UNIT, re.MULTILINE)
+    options = ["--finish-on-stop", "--grace", "5m"]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.settimeout(DEADLINE)
         manager.bind(str(tmp_path / "notify"))
         env = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "200000", "POLITICS_STORE": old_store}
-        with running(*adapted(["politics", *command.split()], 0), env=env) as process:
+        with running(*adapted(["politics", *command.split(), *options], 0), env=env) as process:
             process.line("sending as leader")
             assert [manager.recv(100), manager.recv(100)] == [b"READY=1", b"WATCHDOG=1"]
-            assert process.stop() == 0
+            process.popen.send_signal(signal.SIGTERM)
+            extension = next(state for state in iter(lambda: manager.recv(100), b"") if state.startswith(b"EXTEND"))
+            name, _, microseconds = extension.partition(b"=")
+            assert name == b"EXTEND_TIMEOUT_USEC"
+            assert 300 < int(microseconds) / 1e6 < 360
+            assert process.result()[0] == 0
+
+
+def test_stopping_the_lock_form_of_the_unit_is_a_success(old_store: str) -> None:
+    command = [POLITICS, "lock", "unit", "--store", old_store, "--", "sh", "-c", "echo started; exec sleep 600"]
+    with running(*command) as holder:
+        holder.line("started")
+        with running(*command) as standby:
+            standby.line("Waiting for")
+            statuses = {standby.stop(), holder.stop()}
+    assert statuses == {int(status) for status in unit_setting("SuccessExitStatus")}
+
+
+def test_unit_without_a_store_warns_and_uses_its_state_directory(tmp_path: Path) -> None:
+    assert unit_setting("StateDirectory") == ["%i"]
+    variables = dict(setting.split("=", 1) for setting in unit_setting("Environment"))
+    state = variables["XDG_STATE_HOME"].replace("%S", str(tmp_path)).replace("%i", "mailer")
+    env = {"XDG_STATE_HOME": state, "HOME": os.devnull, "POLITICS_STORE": ""}  # a dynamic user has no home
+    with running(POLITICS, "run", f"{MAILER}:Mailer", env=env) as process:
+        process.line("this host only")
+        process.line("sending as leader")
+        assert process.stop() == 0
+    assert list((tmp_path / "mailer").glob("*/*.db"))
+
+
+def test_container_stops_while_its_worker_is_still_importing(tmp_path: Path) -> None:
+    """The kernel discards a signal to PID 1 for which it has no handler."""
+    (tmp_path / "app.py").write_text("import signal\nprint('importing', flush=True)\nsignal.pause()\n")
+    as_pid_1 = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child"]
+    with running(*as_pid_1, *exec_form("ENTRYPOINT"), POLITICS, "run", f"{tmp_path}/app.py:Mailer") as process:
+        process.line("importing")
+        outer = process.popen.pid
+        os.kill(int(Path(f"/proc/{outer}/task/{outer}/children").read_text()), signal.SIGTERM)
+        assert process.result()[0] == 128 + signal.SIGTERM
+
+
+def test_health_check_of_the_image_passes_only_while_its_command_runs(old_store: str) -> None:
+    port = free_port()
+    python, *arguments = (word.replace("9469", str(port)) for word in exec_form("HEALTHCHECK"))
+    assert python == "python"
+
+    def check_health() -> int:
+        env = {**os.environ, "http_proxy": f"http://127.0.0.1:{free_port()}", "no_proxy": ""}
+        return subprocess.run([sys.executable, *arguments], env=env, capture_output=True, timeout=DEADLINE).returncode
+
+    with running(*adapted(exec_form("CMD"), port), env={"POLITICS_STORE": old_store}) as process:
+        process.line("sending as leader")
+        assert check_health() == 0
+    assert check_health() == 1
 
 
 def test_nagios_and_icinga_checks_report_missing_groups(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,7 +200,8 @@ def test_kubernetes_secret_lists_every_store_pod() -> None:
 def test_pod_command_passes_its_probes_as_leader_and_standby(old_store: str) -> None:
     pod = manifests()["Deployment", "mailer"]["spec"]["template"]["spec"]
     (mailer,) = pod["containers"]
-    assert mailer["args"] == yaml.safe_load(" ".join(container()["CMD"][0]))
+    assert mailer["args"] == exec_form("CMD")
+    assert "command" not in mailer, "it would replace the image's init"
     (port,) = mailer["ports"]
     assert str(port["containerPort"]) in mailer["args"]
     with contextlib.ExitStack() as stack:
