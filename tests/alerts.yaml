@@ -16,60 +16,75 @@ tests:
           - exp_labels: {group: mailer, severity: critical}
             exp_annotations:
               summary: "mailer: no worker can be scraped. All may be down. Run `politics status --check`."
-      - {eval_time: 20m, alertname: PoliticsTwoLeaders}
 
-  - name: nobody leads the mailer; shop/bill waits for its next tick; two lead the report, and two take turns
+  - name: the store of shop/bill goes down; that of the report has a blip
     interval: 1m
     input_series:
-      - {series: 'politics_leaderless_seconds{group="mailer", instance="a"}', values: "0+60x10"}
-      - {series: 'politics_leaderless_seconds{group="mailer", instance="b"}', values: "0+60x10"}
-      - {series: 'politics_leaderless_seconds{group="report", instance="a"}', values: "0+60x10"}
-      - {series: 'politics_leaderless_seconds{group="report", instance="b"}', values: "0x10"}
-      - {series: 'politics_leaderless_seconds{group="shop/bill", instance="b"}', values: "0+60x10"}
-      - {series: 'politics_is_leader{group="report", instance="a"}', values: "1x10"}
-      - {series: 'politics_is_leader{group="report", instance="b"}', values: "1x10"}
-      - {series: 'politics_fence{group="report", instance="a"}', values: "1000x10"}
-      - {series: 'politics_fence{group="report", instance="b"}', values: "30000x10"}
-      - {series: 'politics_is_leader{group="takes turns", instance="a"}', values: "1x10"}
-      - {series: 'politics_is_leader{group="takes turns", instance="b"}', values: "1x10"}
-      - {series: 'politics_fence{group="takes turns", instance="a"}', values: "-33000+60000x10"}
-      - {series: 'politics_fence{group="takes turns", instance="b"}', values: "-3000+60000x10"}
+      - {series: 'politics_problem{group="shop/bill", reason="store", instance="a"}', values: "1x10"}
+      - {series: 'politics_problem{group="shop/bill", reason="store", instance="b"}', values: "1x10"}
+      - {series: 'politics_problem{group="report", reason="store", instance="a"}', values: "_x5 1 stale"}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: PoliticsStoreUnreachable
+        exp_alerts:
+          - exp_labels: {group: shop/bill, severity: critical}
+            exp_annotations: {summary: "shop/bill: 2 of its workers cannot reach the store. Run `politics doctor`."}
+
+  - name: nobody leads the mailer or starts shop/bill; the report fails over; the export is paused
+    interval: 1m
+    input_series:
+      - {series: 'politics_problem{group="mailer", reason="leaderless", instance="a"}', values: "1x10"}
+      - {series: 'politics_problem{group="shop/bill", reason="late", instance="a"}', values: "1x10"}
+      - {series: 'politics_problem{group="report", reason="leaderless", instance="a"}', values: "_x5 1 stale"}
+      - {series: 'politics_problem{group="export", reason="paused", instance="a"}', values: "1x10"}
     alert_rule_test:
       - eval_time: 5m
         alertname: PoliticsNoLeader
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
-            exp_annotations: {summary: "mailer: the workers see no leader. Run `politics doctor`."}
+            exp_annotations: {summary: "mailer: the workers are up, but none runs the job. Run `politics status`."}
+          - exp_labels: {group: shop/bill, severity: critical}
+            exp_annotations: {summary: "shop/bill: the workers are up, but none runs the job. Run `politics status`."}
+
+  - name: the report is split; the store of the mailer restarts, and its workers notice at different times
+    interval: 1m
+    input_series:
+      - {series: 'politics_store_info{group="report", store="one", instance="a"}', values: "1x10"}
+      - {series: 'politics_store_info{group="report", store="two", instance="b"}', values: "1x10"}
+      - {series: 'politics_store_info{group="mailer", store="old", instance="a"}', values: "1x3 stale"}
+      - {series: 'politics_store_info{group="mailer", store="new", instance="a"}', values: "_x4 1x10"}
+      - {series: 'politics_store_info{group="mailer", store="old", instance="b"}', values: "1x5 stale"}
+      - {series: 'politics_store_info{group="mailer", store="new", instance="b"}', values: "_x6 1x10"}
+    alert_rule_test:
       - eval_time: 5m
         alertname: PoliticsTwoLeaders
         exp_alerts:
           - exp_labels: {group: report, severity: critical}
             exp_annotations:
-              summary: "report: two leaders on different stores (split brain). Run `politics doctor` on both hosts."
+              summary: "report: the workers use 2 stores (split brain). Run `politics doctor` on each host."
 
-  - name: the mailer fails on both machines; the report fails now and then
+  - name: the mailer fails, and its only worker keeps restarting; the report has failed once
     interval: 1m
     input_series:
-      - {series: 'politics_slots_total{group="mailer", instance="a", result="failed"}', values: "0+1x2 2x30"}
-      - {series: 'politics_slots_total{group="mailer", instance="b", result="failed"}', values: "0x3 0+1x30"}
-      - {series: 'politics_slots_total{group="mailer", instance="a", result="done"}', values: "5x60"}
-      - {series: 'politics_slots_total{group="report", instance="a", result="failed"}', values: "0+1x30"}
-      - {series: 'politics_slots_total{group="report", instance="a", result="done"}', values: "0+1x30"}
+      - {series: 'politics_problem{group="mailer", reason="failing", instance="a"}', values: "_ _ 1 stale _ 1 stale"}
+      - {series: 'politics_problem{group="report", reason="failed", instance="a"}', values: "1x30"}
     alert_rule_test:
       - {eval_time: 1m, alertname: PoliticsWorkFails}
-      - eval_time: 10m
+      - eval_time: 4m
         alertname: PoliticsWorkFails
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
             exp_annotations:
-              summary: "mailer: the job keeps failing. See the leader's log."
+              summary: "mailer: the job keeps failing. Run `politics status` for the error."
+      - {eval_time: 12m, alertname: PoliticsWorkFails}
 
-  - name: the work of the mailer hangs; that of the report has taken a bit long once
+  - name: the mailer hangs; the report has taken a bit long once; one process is stuck in the export
     interval: 1m
     input_series:
-      - {series: 'politics_slot_overdue{group="mailer", instance="a"}', values: "0 1x20"}
-      - {series: 'politics_slot_overdue{group="mailer", instance="b"}', values: "0x20"}
-      - {series: 'politics_slot_overdue{group="report", instance="a"}', values: "0 1x2 0x20"}
+      - {series: 'politics_problem{group="mailer", reason="overdue", instance="a"}', values: "_ 1x7 stale"}
+      - {series: 'politics_problem{group="mailer", reason="hanging", instance="a"}', values: "_x9 1x20"}
+      - {series: 'politics_problem{group="report", reason="overdue", instance="a"}', values: "_ 1x2 stale"}
+      - {series: 'politics_problem{group="export", reason="stuck", instance="b"}', values: "_ 1x20"}
     alert_rule_test:
       - {eval_time: 4m, alertname: PoliticsWorkHangs}
       - eval_time: 10m
@@ -78,12 +93,17 @@ tests:
           - exp_labels: {group: mailer, severity: warning}
             exp_annotations:
               summary: "mailer: the job is overdue and may be hung. The log shows where it is blocked."
+      - eval_time: 10m
+        alertname: PoliticsWorkerStuck
+        exp_alerts:
+          - exp_labels: {group: export, instance: b, severity: critical}
+            exp_annotations: {summary: "export: b is blocked by a job that lost its lease. Restart it."}
 
-  - name: the mailer was last done at the beginning, and its process has died; the report has never been due
+  - name: the mailer was last done at the beginning, and the store has lost that; the report has never been due
     interval: 1h
     input_series:
-      - {series: 'politics_last_slot_done_timestamp_seconds{group="mailer", instance="a"}', values: "0 3600x9 stale"}
-      - {series: 'politics_last_slot_done_timestamp_seconds{group="report", instance="a"}', values: "0x40"}
+      - {series: 'politics_last_success_timestamp_seconds{group="mailer", instance="a"}', values: "0 3600x9 0x30"}
+      - {series: 'politics_last_success_timestamp_seconds{group="report", instance="a"}', values: "0x40"}
     alert_rule_test:
       - {eval_time: 26h, alertname: PoliticsNothingDone}
       - eval_time: 28h
@@ -92,18 +112,18 @@ tests:
           - exp_labels: {group: mailer, severity: critical}
             exp_annotations: {summary: "mailer: no successful run for 1d 3h 0m 0s."}
 
-  - name: the mailer has failed each night since it is new; the report has failed once, and ended well an hour ago
-    interval: 1h
+  - name: the first run of the mailer has failed; the report has failed after a success
+    interval: 1m
     input_series:
-      - {series: 'politics_slots_total{group="mailer", instance="a", result="failed"}', values: "0 0 1x23 2x15"}
-      - {series: 'politics_last_slot_done_timestamp_seconds{group="mailer", instance="a"}', values: "0x40"}
-      - {series: 'politics_slots_total{group="report", instance="a", result="failed"}', values: "0 0 1x40"}
-      - {series: 'politics_last_slot_done_timestamp_seconds{group="report", instance="a"}', values: "0 0 0 10800x40"}
+      - {series: 'politics_consecutive_failures{group="mailer", instance="a"}', values: "0x9 1x30 stale _ 1x90"}
+      - {series: 'politics_last_success_timestamp_seconds{group="mailer", instance="a"}', values: "0x120"}
+      - {series: 'politics_consecutive_failures{group="report", instance="a"}', values: "0x9 1x120"}
+      - {series: 'politics_last_success_timestamp_seconds{group="report", instance="a"}', values: "60x120"}
     alert_rule_test:
-      - {eval_time: 2h, alertname: PoliticsNeverDone}
-      - eval_time: 4h
+      - {eval_time: 1h, alertname: PoliticsNeverDone}
+      - eval_time: 80m
         alertname: PoliticsNeverDone
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
             exp_annotations:
-              summary: "mailer: the job has failed and has not succeeded in a week. See the log."
+              summary: "mailer: the job has failed, and no success is recorded. Run `politics status`."

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import functools
 import inspect
 import traceback
 from collections.abc import Callable, Iterator
@@ -194,11 +195,15 @@ def _with_retry(options: dict[str, Any], on_error: object) -> dict[str, Any]:
 def _serve(workers: list[Runnable], host: str, port: int) -> AbstractContextManager[None]:
     """Serve the workers' metrics in a `with` block."""
     require_metrics_extra()
+    from politics.health.local import local_report
     from politics.metrics import MetricFamilies, Metrics
 
-    families, by_lease, stores = MetricFamilies(), dict[str, Metrics](), dict[str, Register]()
+    families = MetricFamilies()
+    by_lease = families.groups
+    stores: dict[str, Register] = {}
     for worker in workers:
-        by_lease.update((name, Metrics(name, families)) for name in leases_of(worker))
+        for name in leases_of(worker):
+            Metrics(name, families, report=functools.partial(local_report, worker, name))
         stores |= dict.fromkeys(leases_of(worker), store_of(worker))
         subscribe(worker, lambda event: by_lease[event.group].see(event))
     subject = ", ".join(worker.group for worker in workers)

@@ -14,7 +14,10 @@ from election.clock import SystemClock
 from election.retries import LogThrottle
 from election.runtime.forks import ProcessLocal
 from election.runtime.greenlets import join_thread
-from politics.metrics import MetricFamilies, Metrics, PermissionCheck, exposition
+from politics.health.local import local_report
+from politics.metrics import MetricFamilies, Metrics, exposition
+from politics.metrics.families import Sample, as_families
+from politics.metrics.store_check import StoreCheck
 from politics.monitoring.shared_samples import BUSY_TIMEOUT_SECONDS, Samples, SharedSamples, remove_abandoned_files
 from politics.monitoring.workers import Runnable, leases_of
 from politics.runtime.daemon import run_of, store_of, subscribe
@@ -73,7 +76,10 @@ class Monitor:
 
     @property
     def ready(self) -> bool:
-        """Whether every worker runs in this process, reaches its store and may write to it. Does no I/O."""
+        """Whether every worker runs in this process, reaches its store and may write to it. Does no I/O.
+
+        It is false while any job, even one of a scheduler's many, is still running after its lease has ended.
+        """
         running = self._running()
         return len(running) == len(self._workers) and all(publisher.ready for publisher in running)
 
@@ -95,16 +101,7 @@ class Monitor:
         totals, published = self._shared().read()
         own = {publisher.id: publisher.gauges() for publisher in self._running()}  # newer than what they published
         live = [*(published | own).values()]
-        layout = MetricFamilies()
-        for group in sorted({json.loads(key)[1]["group"] for gauges in live for key in gauges}):
-            Metrics(group, layout)
-        for family in layout.registry.collect():
-            family.samples = [
-                sample._replace(value=_pooled(sample, totals, live))
-                for sample in family.samples
-                if not sample.name.endswith("_created")  # it differs between processes
-            ]
-            yield family
+        yield from as_families(_pooled(totals, live))
 
     def describe(self) -> list[Any]:
         """Return nothing, so that registering this collector does not call `collect`."""
@@ -132,15 +129,22 @@ class Monitor:
         return publisher
 
 
-def _key(sample: Any) -> str:
+def _key(sample: Sample) -> str:
     return json.dumps([sample.name, sample.labels])
 
 
-def _pooled(sample: Any, totals: Samples, live: Sequence[Samples]) -> float:
-    """Return a sample's value for the whole server, given the gauges of its live processes."""
-    key = _key(sample)
-    values = [samples[key] for samples in (totals, *live) if key in samples]
-    return (min if sample.name == LEADERLESS else max)(values, default=0.0)
+def _pooled(totals: Samples, live: Sequence[Samples]) -> Iterator[Sample]:
+    """Yield the samples of the whole server, given the gauges of its live processes."""
+    groups = set[str]()
+    for key in sorted({key for gauges in live for key in gauges}):
+        name, labels = json.loads(key)
+        groups.add(labels["group"])
+        values = [samples[key] for samples in (totals, *live) if key in samples]
+        yield Sample(name, labels, min(values) if name == LEADERLESS else max(values))
+    layout = MetricFamilies()
+    for group in sorted(groups):
+        for zero in Metrics(group, layout).counters():  # the totals leave out those that are still 0
+            yield zero._replace(value=totals.get(_key(zero), 0.0))
 
 
 class _Publisher:
@@ -148,19 +152,23 @@ class _Publisher:
 
     def __init__(self, worker: Runnable, run: Run, shared: SharedSamples) -> None:
         self.run, self.id, self._shared = run, os.urandom(8).hex(), shared
-        self._families = MetricFamilies()
-        self._by_lease = {name: Metrics(name, self._families) for name in leases_of(worker)}
-        self._permissions = PermissionCheck(dict.fromkeys(self._by_lease, store_of(worker)))
+        families = MetricFamilies()
+        for name in leases_of(worker):
+            Metrics(name, families, report=functools.partial(local_report, worker, name))
+        self._by_lease = families.groups
+        self._store_check = StoreCheck(dict.fromkeys(self._by_lease, store_of(worker)), self._by_lease.values())
         self._published: Samples = {}
         self._changed, self._finished = False, threading.Event()
         self._thread = threading.Thread(target=self._publish_until_finished, name="politics-metrics", daemon=True)
         self._thread.start()
-        self._permissions.start()
+        self._store_check.start()
         run.call_when_finished(self._finish)
 
     @property
     def ready(self) -> bool:
-        return self._permissions.passed and all(metrics.store_reachable for metrics in self._by_lease.values())
+        reaches_store = all(metrics.store_reachable for metrics in self._by_lease.values())
+        is_stuck = any(seen.stuck for seen in map(self.run.observation, self._by_lease) if seen)
+        return self._store_check.may_write and reaches_store and not is_stuck
 
     def see(self, event: Event) -> None:
         if metrics := self._by_lease.get(event.group):
@@ -168,11 +176,11 @@ class _Publisher:
             self._changed = True
 
     def gauges(self) -> Samples:
-        return {_key(sample): sample.value for sample in self._families.samples(gauges=True)}
+        return {_key(sample): sample.value for metrics in self._by_lease.values() for sample in metrics.gauges()}
 
     def _finish(self) -> None:
         """Publish once more before `stop` returns, because a web server may exit without running exit handlers."""
-        self._permissions.stop.set()
+        self._store_check.stop.set()
         self._finished.set()
         join_thread(self._thread, 2 * BUSY_TIMEOUT_SECONDS)
 
@@ -194,7 +202,8 @@ class _Publisher:
         changed, self._changed = self._changed, False
         counts = self._published
         if changed:  # there are ten times as many counters as gauges
-            counts = {_key(sample): sample.value for sample in self._families.samples(gauges=False) if sample.value}
+            samples = (sample for metrics in self._by_lease.values() for sample in metrics.counters())
+            counts = {_key(sample): sample.value for sample in samples if sample.value}
         increments = {key: added for key, count in counts.items() if (added := count - self._published.get(key, 0))}
         gauges = self.gauges()
         maxima = {key: value for key, value in gauges.items() if value and key.startswith(f'["{LAST_DONE}"')}

@@ -2,7 +2,9 @@
 
 import contextlib
 import os
+import pickle
 import sqlite3
+import sys
 import tempfile
 import threading
 
@@ -11,9 +13,10 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.parser import text_string_to_metric_families
 
 from election import BadPolicy, StoreUnavailable, open_register
-from politics import Scheduler, TokenWorker
+from politics import Group, Scheduler, TokenWorker
 from politics.monitoring import Monitor, shared_samples
 from politics.monitoring.shared_samples import SharedSamples, private_directory
+from tests.support.processes import ROOT, run
 from tests.support.waiting import DEADLINE, until
 
 
@@ -34,6 +37,10 @@ def value(monitor, name, **labels):
     found = [s.value for s in samples if s.name == f"politics_{name}" and labels.items() <= s.labels.items()]
     assert len(found) <= 1
     return found[0] if found else None
+
+
+def nothing():
+    pass
 
 
 def shop(store, job):
@@ -152,3 +159,78 @@ def test_invalid_use_fails_at_start_up(store):
     private_directory().chmod(0o777)
     with pytest.raises(BadPolicy, match="TMPDIR"):
         Monitor(jobs)
+
+
+def test_on_event_may_be_assigned_after_the_monitor_and_the_scheduler_can_be_pickled(tmp_path):
+    events = []
+    jobs, monitor = shop(f"sqlite:///{tmp_path}/leases.db", nothing)
+    assert pickle.loads(pickle.dumps(jobs)).jobs.keys() == {"shop/bill"}
+    jobs.on_event = events.append
+    with jobs:
+        until(lambda: value(monitor, "slots_total", result="done") == 1)
+    assert "slot_done" in {event.kind for event in events}
+
+
+@pytest.mark.parametrize("kind", ["worker", "scheduler"])
+def test_process_is_not_ready_while_it_is_stuck_in_an_abandoned_job(store, kind):
+    may_return = threading.Event()
+
+    class Bill(TokenWorker):
+        group = "bill"
+
+        def perform(self):
+            may_return.wait(DEADLINE)
+
+    options = {"store": store, "lease_ttl": 2, "time_limit": 0.05, "grace": 0.05, "announce": False}
+    if kind == "worker":
+        worker = Bill(**options)
+    else:
+        worker = Scheduler("shop", **options)
+        worker.every(86400, at_start=True, name="bill")(lambda: may_return.wait(DEADLINE))
+    monitor = Monitor(worker)
+    with worker:
+        until(lambda: value(monitor, "problem", reason="stuck"))
+        assert (monitor.ready, value(monitor, "status")) == (False, 2)
+        may_return.set()
+        until(lambda: monitor.ready and not value(monitor, "problem", reason="stuck"))
+
+
+def test_new_process_reports_the_failures_of_its_predecessor(tmp_path):
+    store = f"sqlite:///{tmp_path}/leases.db"
+    old, old_monitor = shop(store, lambda: int("not a number"))
+    with old:
+        until(lambda: value(old_monitor, "problem", reason="failed"))
+    new = Scheduler("shop", store=store, lease_ttl=2)
+    new.every(86400, name="bill")(nothing)
+    monitor = Monitor(new)
+    with new:
+        until(lambda: value(monitor, "problem", reason="failed"))
+        assert (value(monitor, "status"), value(monitor, "consecutive_failures")) == (1, 1)
+        Group("shop/bill", store=store).trigger()
+        until(lambda: value(monitor, "last_success_timestamp_seconds") and value(monitor, "status") == 0)
+
+
+MULTIPROCESS = """
+import os, sys
+os.environ["PROMETHEUS_MULTIPROC_DIR"] = os.environ["TMPDIR"] = sys.argv[1]
+from prometheus_client import CollectorRegistry, generate_latest, multiprocess
+from politics import TokenWorker
+from politics.monitoring import Monitor
+from tests.support.waiting import until
+
+worker = TokenWorker(group="mail", store="memory://", sticky=True, announce=False)
+monitor, registry = Monitor(worker), CollectorRegistry()
+multiprocess.MultiProcessCollector(registry)
+registry.register(monitor)
+worker.start(lambda: None)
+until(lambda: 'politics_terms_total{group="mail"} 1.0' in monitor.metrics())
+print(generate_latest(registry).decode())
+worker.stop()
+"""
+
+
+def test_multiprocess_mode_of_prometheus_client_sees_each_series_once(tmp_path):
+    lines = run(sys.executable, "-c", MULTIPROCESS, tmp_path, cwd=ROOT).splitlines()
+    assert [line for line in lines if line.startswith("politics_is_leader")] == ['politics_is_leader{group="mail"} 1.0']
+    assert [line for line in lines if line.startswith("politics_terms")] == ['politics_terms_total{group="mail"} 1.0']
+    assert not [*tmp_path.glob("*.db")], "prometheus_client keeps these files, and their memory, for good"

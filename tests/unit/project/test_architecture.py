@@ -167,7 +167,7 @@ PURE = {
 ERRORS = {Path(f"{package}/errors.py") for package in PACKAGES}
 ADAPTER_OF = {
     "zeroconf": "discovery/beacon/responder.py",
-    "prometheus_client": "politics/metrics.py",
+    "prometheus_client": "politics/metrics/",
     "pytest": "politics/pytest_plugin.py",
     "regex": "discovery/safe_regex.py",
     "cronsim": "politics/worker/cron/schedule.py",

@@ -1,0 +1,33 @@
+"""A worker's verdict on its own lease, from the record that it last read or wrote. It sends no request."""
+
+from dataclasses import dataclass
+
+from election.clock import wall_ms
+from politics.health.status import LeaseStatus, read_status
+from politics.health.verdict import Context, Problem, verdict
+from politics.runtime.daemon import Daemon, run_of
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """What one process knows about one lease."""
+
+    status: LeaseStatus
+    problems: tuple[Problem, ...]
+
+
+def local_report(worker: Daemon, lease: str) -> Report | None:
+    """Judge one of a worker's leases. Return None unless the worker is running and has polled the store."""
+    run = run_of(worker)
+    seen = run.observation(lease) if run else None
+    if seen is None:
+        return None
+    now = wall_ms() / 1000
+    status = read_status(lease, seen.record, now - seen.age, now)
+    context = Context(
+        has_process=True,
+        store_error="the last poll failed" if seen.store_down else "",
+        record_error=seen.record_error,
+        stuck=seen.stuck,
+    )
+    return Report(status, verdict(status, now, context))

@@ -1,0 +1,30 @@
+"""`JobMetrics`: the metrics of `politics work`."""
+
+from prometheus_client import CollectorRegistry, Counter, Histogram
+
+from politics.metrics.families import DURATION_BUCKETS_SECONDS
+
+
+class JobMetrics:
+    """The metrics of a `JobWorker`. Thread-safe."""
+
+    group, leads, store_reachable = "jobs", False, True
+    """Required by `serve`. A job worker is never a leader, and has no lease store."""
+
+    def __init__(self) -> None:
+        self.registry = CollectorRegistry()
+        names = ["task", "result"]
+        self._jobs = Counter("politics_jobs", "Finished jobs, by result", names, registry=self.registry)
+        self._duration = Histogram(
+            "politics_job_seconds",
+            "Job duration, by result",
+            names,
+            registry=self.registry,
+            buckets=DURATION_BUCKETS_SECONDS,
+        )
+
+    def see(self, task: str, done: bool, seconds: float) -> None:
+        """Record a finished job and its duration. `done` is false if it failed."""
+        labels = task, "done" if done else "failed"
+        self._jobs.labels(*labels).inc()
+        self._duration.labels(*labels).observe(seconds)

@@ -1,0 +1,192 @@
+"""The HTTP server behind `--metrics-port`: the metrics, and the health checks."""
+
+import contextlib
+import errno
+import logging
+import os
+import socket
+import socketserver
+import threading
+import time
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any, overload
+from urllib.parse import unquote
+
+from prometheus_client import REGISTRY, generate_latest
+from prometheus_client.exposition import CONTENT_TYPE_LATEST
+
+from election import Register
+from politics.metrics.groups import Metrics
+from politics.metrics.jobs import JobMetrics
+from politics.metrics.store_check import StoreCheck
+
+log = logging.getLogger("politics")
+
+MAX_CONNECTIONS = 16
+"""Limit on open connections. A new one evicts the oldest, so idle clients cannot lock others out."""
+IDLE_TIMEOUT_SECONDS = 5.0
+
+
+class MetricsServer(socketserver.ThreadingMixIn, HTTPServer):
+    """An HTTP server that limits its connections, and therefore its threads and file descriptors."""
+
+    daemon_threads = True
+    allow_reuse_address = os.name == "posix"  # on Windows a second process could take the port
+    request_queue_size = 128
+
+    def __init__(self, host: str, port: int, handler: type[BaseHTTPRequestHandler]) -> None:
+        self._dual_stack = host == "::" and socket.has_dualstack_ipv6()
+        if host == "::" and not self._dual_stack:  # the kernel has no IPv6
+            host = "0.0.0.0"
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self._connections: list[Any] = []
+        self._lock = threading.Lock()
+        try:
+            super().__init__((host, port), handler)
+        except OSError as exc:
+            if exc.errno != errno.EADDRINUSE:
+                raise
+            raise OSError(exc.errno, f"{exc.strerror}. Give each process a different port") from exc
+
+    def server_bind(self) -> None:
+        """Bind without the reverse DNS lookup of `HTTPServer`, which can be slow."""
+        if self._dual_stack:  # the default depends on the system
+            self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        socketserver.TCPServer.server_bind(self)
+
+    def get_request(self) -> tuple[Any, Any]:
+        """Accept a connection, evicting the oldest if there are too many. The caller ignores `OSError`."""
+        try:
+            request, client = super().get_request()
+        except OSError:  # probably out of file descriptors: free some, and avoid a busy loop
+            self._evict_oldest(keep=0)
+            time.sleep(0.2)
+            raise
+        self._evict_oldest(keep=MAX_CONNECTIONS - 1)
+        with self._lock:
+            self._connections.append(request)
+        return request, client
+
+    def _evict_oldest(self, keep: int) -> None:
+        with self._lock:
+            old, self._connections = (
+                self._connections[: len(self._connections) - keep],
+                self._connections[-keep:] if keep else [],
+            )
+        for request in old:
+            with contextlib.suppress(OSError):
+                request.shutdown(socket.SHUT_RDWR)  # the connection's thread then closes it
+
+    def shutdown_request(self, request: Any) -> None:
+        with self._lock, contextlib.suppress(ValueError):
+            self._connections.remove(request)
+        super().shutdown_request(request)
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Log at DEBUG only, because untrusted clients can cause any number of errors."""
+        log.debug("metrics: a connection failed", exc_info=True)
+
+
+@overload
+def serve(
+    metrics: Sequence[Metrics | JobMetrics],
+    host: str,
+    port: int,
+    healthy: Callable[[], bool],
+    *,
+    stores: Mapping[str, Register] | None = None,
+) -> AbstractContextManager[int]: ...
+
+
+@overload
+def serve(metrics: Metrics, port: int, healthy: Callable[[], bool]) -> AbstractContextManager[int]: ...
+
+
+def serve(metrics: Any, *args: Any, **options: Any) -> AbstractContextManager[int]:
+    """Serve `/metrics`, `/healthz`, `/readyz`, `/leader` and `/leader/GROUP` in a `with` block, which gets the port.
+
+    `/metrics` includes prometheus_client's default registry: the application's own metrics, CPU and memory. `/` is an
+    alias of `/healthz`. GET, HEAD and OPTIONS return the same status, and query strings are ignored.
+
+    Args:
+        metrics: one item per group. They must share one `MetricFamilies`.
+        host: the address to listen on. `::` means all IPv4 and IPv6 addresses, and 0.0.0.0 all IPv4 addresses.
+        port: the port to listen on. 0 picks a free one.
+        healthy: returns whether the workers are running, for `/healthz`. `/readyz` also requires a reachable store.
+        stores: the store of each lease, by name. `/readyz` then also requires the permission to write those leases.
+
+    Raises:
+        OSError: the address cannot be bound.
+    """
+    if isinstance(metrics, Metrics):
+        text = "serve(metrics, port, healthy) is deprecated. Use serve([metrics], host, port, healthy)"
+        warnings.warn(text, DeprecationWarning, stacklevel=2)
+        metrics, args = [metrics], ("0.0.0.0", *args)
+    return _serve(metrics, *args, **options)
+
+
+@contextlib.contextmanager
+def _serve(
+    metrics: Sequence[Metrics | JobMetrics],
+    host: str,
+    port: int,
+    healthy: Callable[[], bool],
+    stores: Mapping[str, Register] | None = None,
+) -> Iterator[int]:
+    store_check = StoreCheck(stores or {}, [group for group in metrics if isinstance(group, Metrics)])
+
+    class Handler(BaseHTTPRequestHandler):
+        timeout = IDLE_TIMEOUT_SECONDS
+
+        def do_GET(self) -> None:
+            path = self.path.partition("?")[0]
+            names = unquote(path), unquote(self.path)  # a group may have a question mark in its name
+            if path == "/metrics":
+                body = generate_latest(metrics[0].registry) + generate_latest(REGISTRY)
+                self._respond(200, body, CONTENT_TYPE_LATEST)
+            elif path in ("/", "/healthz"):  # load balancers request / by default
+                alive = healthy()
+                self._respond(200 if alive else 503, b"the worker runs\n" if alive else b"the worker has ended\n")
+            elif path == "/readyz":
+                if not (healthy() and all(m.store_reachable for m in metrics)):
+                    self._respond(503, b"the worker cannot reach its store\n")
+                elif not store_check.may_write:
+                    self._respond(503, b"the worker may not write to its store\n")
+                else:
+                    self._respond(200, b"ready\n")
+            elif groups := [m for m in metrics if path == "/leader" or f"/leader/{m.group}" in names]:
+                leads = any(m.leads for m in groups)
+                self._respond(200 if leads else 503, b"leading\n" if leads else b"standing by\n")
+            else:
+                self._respond(404, b"Not found. Try /metrics, /healthz, /readyz, /leader or /leader/GROUP\n")
+
+        def do_HEAD(self) -> None:
+            self.do_GET()
+
+        def do_OPTIONS(self) -> None:  # HAProxy's default health check
+            self.do_GET()
+
+        def _respond(self, status: int, body: bytes, content_type: str = "text/plain; charset=utf-8") -> None:
+            self.send_response(status)
+            self.send_header("Content-Type", content_type)
+            self.send_header("Content-Length", str(len(body)))
+            if self.command == "OPTIONS":
+                self.send_header("Allow", "GET, HEAD, OPTIONS")
+            self.end_headers()
+            if self.command != "HEAD":
+                self.wfile.write(body)
+
+        def log_message(self, *_: object) -> None:
+            """Disable the access log, which would drown out the worker's own log."""
+
+    with MetricsServer(host, port, Handler) as server:
+        threading.Thread(target=server.serve_forever, name="politics-metrics", daemon=True).start()
+        store_check.start()
+        try:
+            yield server.server_address[1]
+        finally:
+            store_check.stop.set()
+            server.shutdown()
