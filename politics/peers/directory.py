@@ -143,10 +143,10 @@ class PeerDirectory:
         """Return a group's peers. mDNS data is fresher, so it takes precedence over the store's."""
         return union(self.store_peers.of(group, prefix), self.mdns_peers.of(group, prefix))
 
-    def refresh(self, member: AnnouncedMember) -> None:
-        """Read the announcements in a member's store, waiting up to a second."""
+    def refresh(self, member: AnnouncedMember, wait: float = DISCOVERY_SECONDS) -> None:
+        """Read the announcements in a member's store, waiting up to `wait` seconds for the result."""
         if joined := self._participants.get(member):
-            joined[0].settle(DISCOVERY_SECONDS)
+            joined[0].settle(wait)
 
     def close(self) -> None:
         """Withdraw all members and wait briefly for the goodbyes. Runs at exit, and does nothing in a forked child."""

@@ -64,11 +64,11 @@ class Member:
             raise BadPolicy("watch_peers needs peer discovery. Remove announce=False")
         return watch(lambda: Member.peers(self), callback)  # a subclass may use the name `peers` for something else
 
-    def _make_announcer(self, candidate: Candidate) -> "Membership":
+    def _make_announcer(self, candidate: Candidate, schedule: str = "") -> "Membership":
         check_name_clash("discovery")
         from politics.peers.membership import Membership  # deferred, because it loads mDNS
 
-        return Membership(candidate, self._register, closes=self._register is not self.store)
+        return Membership(candidate, self._register, closes=self._register is not self.store, schedule=schedule)
 
 
 def with_options_signature(constructor: F) -> F:

@@ -7,13 +7,15 @@ import logging
 import math
 import os
 import socket
+from collections.abc import Sequence
 from dataclasses import replace
 
 from discovery.beacon import Announcement, Beacon
 from discovery.board import Notices
-from election import Candidate, LeaseTerm, Register, StoreUnavailable
+from election import Candidate, LeasePolicy, LeaseTerm, Register, StoreUnavailable
 from election.clock import SystemClock
 from election.runtime.greenlets import real_threads
+from election.runtime.loggers import warn_once
 from election.stores import address_of, public_url
 from election.stores.prefix import prefix_of
 from politics.peers.directory import PeerDirectory, is_shared, process_directory
@@ -23,10 +25,13 @@ from politics.peers.peer import (
     Peer,
     SchedulerPeer,
     SplitDetector,
+    disagreements,
+    display_name,
     normalize_hostname,
     polls_suffice,
     safe_url,
 )
+from politics.peers.timing import timing_of
 from politics.settings import heartbeat
 
 log = logging.getLogger("politics")
@@ -36,6 +41,8 @@ SPLIT_CONFIRM_HEARTBEATS = 4
 their stores, that is 14 s by default. It must exceed the three heartbeats after which a dead peer expires."""
 IDENTITY_RECHECK_SECONDS, IDENTITY_RETRY_SECONDS = 30.0, 2.0
 """Intervals between store identity checks. The short one applies after a failure, or when a peer starts to disagree."""
+COMPARE_AFTER_HEARTBEATS = 3
+"""By then, members that started together with this one have announced themselves in the store."""
 MIN_NUDGE_SECONDS = 0.02
 """Limits the store polls that forged announcements can cause to 50 per second."""
 
@@ -54,6 +61,7 @@ class Membership:
         candidate: the worker's candidate. Its name is the group.
         register: the worker's register.
         closes: whether the worker closes the register after leaving the group.
+        schedule: describes when the worker's job runs, if it has runs. Its peers compare that with theirs.
 
     Raises:
         BadPolicy: `$POLITICS_HEARTBEAT` is not a valid number.
@@ -65,10 +73,12 @@ class Membership:
     """Whether it is announced over mDNS."""
     _peer_type = Peer
 
-    def __init__(self, candidate: Candidate, register: Register, *, closes: bool = False) -> None:
+    def __init__(self, candidate: Candidate, register: Register, *, closes: bool = False, schedule: str = "") -> None:
         self.candidate, self.group = candidate, candidate.name
         self.register, self.closes, self.has_left = register, closes, False
         self.store_url, self.prefix = safe_url(public_url(register)), prefix_of(register)
+        self.timing = timing_of(schedule, candidate.policy.ttl)
+        self._compare_at = now() + COMPARE_AFTER_HEARTBEATS * heartbeat()
         self.term: LeaseTerm | None = None
         self.identity, self.checked_at = "", 0.0
         self.nudged_at, self.nudge_at, self.settled_at = 0.0, math.inf, math.inf
@@ -170,7 +180,25 @@ class Membership:
                 "Configure the same store for all members, or use different groups",
                 self.group, peer.host, peer.pid, peer.store, self.identity,
             )  # fmt: skip
+        self.warn_of_disagreement(self.mdns_peers())
         return announcement
+
+    def warn_of_disagreement(self, peers: Sequence[Peer]) -> None:
+        """Warn if one of the peers has another schedule or `lease_ttl` than this worker."""
+        if all(peer.timing == self.timing for peer in peers):
+            return
+        me = self.as_peer()
+        ours = self.timing.properties()
+        for setting, members_by_value in disagreements([me, *peers]).items():
+            if setting in ours:
+                theirs = min(members_by_value.keys() - {ours[setting]})
+                host = min(peer.host for peer in members_by_value[theirs])
+                warn_once(
+                    log,
+                    "%s: the members disagree on %s: %s here, but %s on %s. This is normal while a deployment changes "
+                    "it. Otherwise deploy the same settings everywhere; `politics doctor` lists the processes",
+                    display_name(me), setting, ours[setting], theirs, host,
+                )  # fmt: skip
 
     def is_identity_due(self) -> bool:
         """Return whether to fetch the store's identity. Rate-limited, since forged announcements can trigger it."""
@@ -221,9 +249,10 @@ class Membership:
         term = self.term
         fence = term.fence if term and term.valid else None
         host = normalize_hostname(socket.gethostname())
-        return self._peer_type(
+        peer = self._peer_type(
             self.group, self.candidate.id, host, os.getpid(), self.identity, fence, self.store_url, self.prefix
         )
+        return replace(peer, timing=self.timing)
 
     def store_notices(self) -> Notices:
         """Return this worker's announcement for the store. Called on the board's thread, even without multicast.
@@ -232,8 +261,19 @@ class Membership:
         """
         if self.is_identity_due():
             self.identity, self.checked_at = self.fetch_identity(), now()
+        self.compare_with_store_peers()
         peer = replace(self.as_peer(), fence=None, store_url="")
         return {peer.id: peer.properties()}
+
+    def compare_with_store_peers(self) -> None:
+        """Without multicast, read the announcements in the store once, so that the newer of two members can warn."""
+        directory = self._directory()
+        if directory is None or self.mdns_peers():
+            return
+        if now() >= self._compare_at:
+            self._compare_at = math.inf
+            directory.refresh(self, wait=0.0)  # this thread does the reading, so it must not wait
+        self.warn_of_disagreement(self.peers())
 
     def should_delay_resignation(self) -> bool:
         """Return whether to delay announcing the end of a term. In a large group it waits for one poll interval.
@@ -259,8 +299,9 @@ class SchedulerMembership(Membership):
 
     _peer_type = SchedulerPeer
 
-    def __init__(self, name: str, register: Register, *, closes: bool) -> None:
-        super().__init__(Candidate(register, f"{name}/"), register, closes=closes)
+    def __init__(self, name: str, register: Register, policy: LeasePolicy, *, closes: bool, schedule: str) -> None:
+        identity = Candidate(register, f"{name}/", LeasePolicy(ttl=policy.ttl))
+        super().__init__(identity, register, closes=closes, schedule=schedule)
         self.monitored = is_shared(register) or address_of(register).startswith("sqlite:")
         # Greenlets share a thread. Beside the event loop of mDNS, async jobs and Django's ORM would refuse to run.
         self.uses_mdns = real_threads() is None

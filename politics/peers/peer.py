@@ -9,6 +9,7 @@ from typing import Literal
 
 from election.errors import BadPolicy
 from election.record import check_name
+from politics.peers.timing import Timing, parse_timing
 
 ANNOUNCEMENT_KIND = "peer"
 DISCOVERY_SECONDS = 1.0
@@ -45,6 +46,7 @@ class Peer:
         store_url: the store's address without credentials. Empty for peers found only through the store, for custom
             registers and for releases that do not announce it.
         prefix: the `?prefix=` of its store URL, or empty.
+        timing: its schedule and `lease_ttl`, as texts that are equal among members that agree.
     """
 
     group: str
@@ -55,6 +57,7 @@ class Peer:
     fence: int | None = None
     store_url: str = ""
     prefix: str = ""
+    timing: Timing = field(default=Timing(), repr=False, compare=False)
 
     @property
     def scope(self) -> str:
@@ -72,6 +75,7 @@ class Peer:
         fields = {"scope": self.scope} if self.prefix else {"group": self.group}
         fields |= {"id": self.id, "host": self.host, "pid": str(self.pid), "store": self.store}
         fields |= {"url": self.store_url} if self.store_url else {}
+        fields |= self.timing.properties()
         return fields | ({} if self.fence is None else {"fence": str(self.fence)})
 
 
@@ -119,7 +123,8 @@ def parse(properties: Mapping[str, str]) -> Peer | None:
         return None
     fence = int(parts["fence"]) if parts["fence"] else None
     url = safe_url(properties.get("url", ""))
-    return kind(group, parts["id"], parts["host"], int(parts["pid"]), parts["store"], fence, url, prefix)
+    timing = parse_timing(properties)
+    return kind(group, parts["id"], parts["host"], int(parts["pid"]), parts["store"], fence, url, prefix, timing)
 
 
 def safe_url(url: str) -> str:
@@ -235,6 +240,15 @@ def polls_suffice(peers: int, poll: float) -> bool:
 def distinct_stores(peers: Iterable[Peer]) -> set[str]:
     """Return the store identities of these peers. A group with more than one is split."""
     return {peer.store for peer in peers if peer.store}
+
+
+def disagreements(peers: Sequence[Peer]) -> dict[str, dict[str, list[Peer]]]:
+    """Return the settings in which the members of one group differ, and for each value the members that have it."""
+    found: dict[str, dict[str, list[Peer]]] = {setting: {} for setting in Timing._fields}
+    for peer in peers:
+        for setting, value in peer.timing.properties().items():
+            found[setting].setdefault(value, []).append(peer)
+    return {setting: values for setting, values in found.items() if len(values) > 1}
 
 
 @dataclass(slots=True)

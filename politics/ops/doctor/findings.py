@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from election.durations import format_duration
-from politics.peers.peer import Peer, distinct_stores
+from politics.peers.peer import Peer, disagreements, distinct_stores
 
 MIN_VERSION = (1, 4, 0)
 MAX_LISTED_NAMES = 10  # names listed in one finding
@@ -93,6 +93,7 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
     yield fine("peers", f"{len(peers)} discovered: {listed}" if peers else "no workers discovered")
     elsewhere: dict[str, list[str]] = {}
     for group, members in sorted(groups.items()):
+        yield from _check_timing(group, members)
         named = sorted(distinct_stores(members))
         if len(named) > 1:
             places = "; ".join(f"{store}: {_processes_using(members, store)}" for store in named)
@@ -112,8 +113,22 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
         )
 
 
+def _check_timing(group: str, members: Sequence[Peer]) -> Iterator[Finding]:
+    for setting, members_by_value in disagreements(members).items():
+        values = [f"{value} on {_processes(peers)}" for value, peers in sorted(members_by_value.items())]
+        yield advice(
+            f"peers of {group}",
+            f"disagree on {setting}: {'; '.join(values[:MAX_LISTED_NAMES])}",
+            "finish the deployment, or give different applications different group names",
+        )
+
+
 def _processes_using(members: Sequence[Peer], store: str) -> str:
-    return abbreviate([f"{peer.host}:{peer.pid}" for peer in members if peer.store == store])
+    return _processes([peer for peer in members if peer.store == store])
+
+
+def _processes(peers: Sequence[Peer]) -> str:
+    return abbreviate([f"{peer.host}:{peer.pid}" for peer in peers])
 
 
 @dataclass(frozen=True, slots=True)

@@ -143,6 +143,7 @@ PURE = {
         "politics/ops/overview/timeline.py",
         "politics/ops/overview/wording.py",
         "politics/peers/peer.py",
+        "politics/peers/timing.py",
         "politics/runtime/error_text.py",
         "politics/runtime/outcome.py",
         "politics/sharding/balance.py",

@@ -1,0 +1,53 @@
+"""`Timing`: the settings that all members of a group must share, as they announce them. Pure."""
+
+import zlib
+from collections.abc import Mapping
+from typing import NamedTuple
+
+MAX_TEXT_BYTES = 80
+"""Keeps an announcement within one packet. A longer schedule is announced as its beginning and a checksum."""
+
+
+class Timing(NamedTuple):
+    """Each field is a text to compare and to display. It is empty if the member does not announce that setting.
+
+    Attributes:
+        schedule: the cron schedule, the `iteration_length`, or a checksum of a `Scheduler`'s jobs.
+        lease_ttl: the length of the lease.
+    """
+
+    schedule: str = ""
+    lease_ttl: str = ""
+
+    def properties(self) -> dict[str, str]:
+        """Return the properties for an announcement, which `parse_timing` reads."""
+        return {name: text for name, text in self._asdict().items() if text}
+
+
+def timing_of(schedule: str, lease_ttl: float) -> Timing:
+    """Return the timing to announce, given the description of a schedule and the lease's length in seconds."""
+    if not _fits(schedule):
+        beginning = schedule.encode("unicode_escape").decode()[: MAX_TEXT_BYTES // 2]
+        schedule = f"{beginning}... (checksum {_checksum(schedule)})"
+    return Timing(schedule, f"{lease_ttl:g} s")
+
+
+def describe_jobs(schedules: Mapping[str, object]) -> str:
+    """Describe the schedules of a `Scheduler`, by job name, in a text that changes if any of them does."""
+    lines = sorted(f"{name} {schedule}" for name, schedule in schedules.items())
+    checksum = _checksum("\n".join(lines))
+    return f"a job list of {len(lines)} with checksum {checksum}"
+
+
+def parse_timing(properties: Mapping[str, str]) -> Timing:
+    """Read a peer's timing. A text that is not safe to display counts as not announced."""
+    texts = (properties.get(name, "") for name in Timing._fields)
+    return Timing(*(text if _fits(text) else "" for text in texts))
+
+
+def _fits(text: str) -> bool:
+    return text.isprintable() and len(text.encode()) <= MAX_TEXT_BYTES
+
+
+def _checksum(text: str) -> str:
+    return f"{zlib.crc32(text.encode()):08x}"
