@@ -19,7 +19,7 @@ from discovery.addresses import (
     is_ip_address,
     local_interfaces,
 )
-from discovery.errors import BadAddress
+from discovery.errors import BadAddress, BadTime
 from discovery.remote import objects
 from discovery.remote.address import Address, parse_advertise
 from discovery.remote.async_results import AsyncRunner
@@ -94,7 +94,8 @@ class Server:
     ) -> None:
         if advertise and any(character in advertise for character in ":/ ") and not is_ip_address(advertise):
             raise BadAddress(f"Invalid advertise={advertise!r}. Pass only a host, and set the port with port=")
-        keep, silence = total_seconds(keep), total_seconds(silence)
+        keep = total_seconds(keep, "keep", error=BadTime)
+        silence = total_seconds(silence, "silence", error=BadTime)
         self._ports = range(port, port + 1)
         if not (host or port or advertise) and (advertised := os.environ.get("POLITICS_ADVERTISE")):
             advertise, self._ports = parse_advertise(advertised)
@@ -213,7 +214,7 @@ class Server:
             keep: minimum seconds to serve it even if unused. Defaults to the server's `keep`.
         """
         self.start()
-        return self._table.lend(target, total_seconds(keep))
+        return self._table.lend(target, total_seconds(keep, "keep", error=BadTime))
 
     def unserve(self, target: Any) -> None:
         """Stop serving an object and reject calls to its addresses. Does nothing if it is not served."""

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
+from election import Register
 from election.durations import parse_duration
 from politics.cli.common import (
     CONTINUATION_INDENT,
@@ -23,8 +24,9 @@ from politics.cli.common import (
 from politics.cli.readonly import existing_register
 from politics.ops.overview.control import suggest_group
 from politics.ops.overview.wording import outcome_label, run_duration
+from politics.sharing.feeds.failure_store import is_failure_record
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
-from politics.worker.history.reader import run_history
+from politics.worker.history.reader import read_history, run_history
 from politics.worker.history.runs import DONE, FAILED, INTERRUPTED, SKIPPED, RunRecord
 
 OUTCOME_STYLES = {FAILED: "red", INTERRUPTED: "yellow", SKIPPED: "dim"}
@@ -48,7 +50,9 @@ def _parse_since(text: str) -> datetime:
 
 
 def history(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A group, a lock, a scheduler, or SCHEDULER/JOB.")],
+    name: Annotated[
+        str | None, typer.Argument(metavar="NAME", help="A group, a lock, a scheduler, or SCHEDULER/JOB. Default: all.")
+    ] = None,
     store: StoreOption = None,
     servers: ServersOption = None,
     limit: Annotated[
@@ -72,7 +76,7 @@ def history(
 
     Shows the runs of a worker, a Scheduler job or `politics lock`, newest first: when and where each one ran, how long
     it took, and its outcome. The store keeps the last 100. Times are in UTC. A scheduler's name lists the runs of all
-    its jobs.
+    its jobs, and no name lists every run in the store.
 
     Exit status:
       0    the runs were listed, or there are none
@@ -82,26 +86,46 @@ def history(
     Example: politics history billing --servers localhost:11211
     """
     with existing_register(store, servers) as register:
-        runs = run_history(name, store=register)
-        is_scheduler = any(run.group != name for run in runs)
-        unknown = not runs and register.shard(name).read(name) is None and not scheduler_jobs(register, name)
+        runs = _all_runs(register) if name is None else run_history(name, store=register)
         matching = [run for run in runs if not failed or outcome_label(run) in (FAILED, INTERRUPTED)]
         matching = [run for run in matching if since is None or run.started >= since][:limit]
         if as_json:
             out.print(json.dumps([run.to_json() for run in matching]))
-        elif matching:
-            lines = render_runs(matching, scheduler=name if is_scheduler else "")
-            out.print(Text("\n").join(one_screen(lines) if out.is_screen and limit is None else lines))
-        elif runs:
-            out.print(f"none of the {len(runs)} recorded runs of {name} matches")
-        elif not unknown:
-            out.print(f"no runs of {name} are recorded")
-        if unknown:
+        if not runs and name is not None and _is_unknown(register, name):
             fail(f"No record of {name!r} in this store{suggest_group(register, name, schedulers=True)}")
+    if as_json:
+        return
+    subject = "" if name is None else f" of {name}"
+    if matching:
+        has_other_names = any(run.group != name for run in runs)
+        lines = render_runs(matching, scheduler=(name or "") if has_other_names else None)
+        out.print(Text("\n").join(one_screen(lines) if out.is_screen and limit is None else lines))
+    elif runs:
+        out.print(f"none of the {len(runs)} recorded runs{subject} matches")
+    else:
+        out.print(f"no runs{subject} are recorded")
 
 
-def render_runs(runs: list[RunRecord], scheduler: str = "") -> list[Text]:
-    """Return the titles, and then one text per run. Columns that are empty for all runs are omitted."""
+def _all_runs(register: Register) -> list[RunRecord]:
+    """Return the runs of every lease in the store, newest first."""
+    names = register.names()
+    if names is None:
+        fail("This store cannot list its groups. Pass a NAME, which `politics status` shows")
+    runs = [run for name in names if not is_failure_record(name) for run in read_history(register, name)]
+    return sorted(runs, key=lambda run: run.started, reverse=True)
+
+
+def _is_unknown(register: Register, name: str) -> bool:
+    return register.shard(name).read(name) is None and not scheduler_jobs(register, name)
+
+
+def render_runs(runs: list[RunRecord], scheduler: str | None = None) -> list[Text]:
+    """Return the titles, and then one text per run. Columns that are empty for all runs are omitted.
+
+    Args:
+        runs: the runs to list.
+        scheduler: the scheduler that they belong to, or "" if they are from the whole store. None omits their names.
+    """
     rows = [_cells(run, scheduler) for run in runs]
     titles = [title for title in rows[0] if any(row[title] for row in rows)]
 
@@ -140,13 +164,13 @@ def _note(run: RunRecord, removed: dict[str, str]) -> str:
     return ": ".join(filter(None, [", ".join(labels), removed.get("error")]))
 
 
-def _cells(run: RunRecord, scheduler: str) -> dict[str, str]:
+def _cells(run: RunRecord, scheduler: str | None) -> dict[str, str]:
     """Return a run's cells by title. A terminal gets shorter times and job names than a pipe."""
     count = "" if run.count == 1 else f" ({run.count or 'many'})"
     job = run.group.removeprefix(f"{scheduler}/") if out.is_screen else run.group
     return {
         "started (UTC)" if out.is_screen else "started": _format_time(run.started),
-        "job": job if scheduler else "",
+        "job": "" if scheduler is None else job,
         "outcome": outcome_label(run) + count,
         "duration": "" if run.outcome == SKIPPED else run_duration(run.seconds),
         "host": run.host,

@@ -24,21 +24,72 @@ log = logging.getLogger("politics")
 def import_target(target: str, is_valid: Callable[[object], bool], expected: str) -> Any:
     """Import `path/to/file.py:NAME` or `package.module:NAME`, and return the object.
 
+    Without `:NAME`, return the only valid object in the file or module.
+
     Raises:
         typer.BadParameter: the target does not exist, or `is_valid` rejects it. `expected` describes a valid one.
     """
-    location, _, name = target.rpartition(":")
-    if not location or not name.isidentifier():  # C:\jobs.py has a colon but no name
-        raise typer.BadParameter(
-            f"Invalid target {target!r}. Use path/to/file.py:NAME or package.module:NAME, where NAME is {expected}"
-        )
+    location, name = _split_target(target, expected)
     module = import_application(location)
+    available = sorted(other for other, value in vars(module).items() if is_valid(value))
+    name = name or _only_choice(module, available, location, expected)
     found = getattr(module, name, None)
     if is_valid(found):
         return found
-    available = ", ".join(sorted(other for other, value in vars(module).items() if is_valid(value))) or "none"
+    if command := _command_for(found):
+        raise typer.BadParameter(f"{name} in {location} is not {expected}. Run: politics {command} {target}")
     problem = "does not exist" if found is None else f"is not {expected}"
-    raise typer.BadParameter(f"{name} in {location} {problem}. Available: {available}")
+    raise typer.BadParameter(f"{name} in {location} {problem}. Available: {', '.join(available) or 'none'}")
+
+
+def _split_target(target: str, expected: str) -> tuple[str, str]:
+    """Return the file or module of a target, and its NAME or ""."""
+    if target.endswith(".py") or all(part.isidentifier() for part in target.split(".")):
+        return target, ""
+    location, _, name = target.rpartition(":")
+    if not location or not name.isidentifier():
+        raise typer.BadParameter(
+            f"Invalid target {target!r}. Use path/to/file.py:NAME or package.module:NAME, where NAME is {expected}"
+        )
+    return location, name
+
+
+def _only_choice(module: ModuleType, available: list[str], location: str, expected: str) -> str:
+    """Return the one name in `available` that is worth running, or raise `typer.BadParameter`."""
+    values = [getattr(module, name) for name in available]
+    choices = {  # keyed by identity, because an object may have two names
+        id(value): name for name, value in zip(available, values, strict=True) if not _is_only_a_base(value, values)
+    }
+    names = sorted(choices.values())
+    if len(names) == 1:
+        return names[0]
+    if names:
+        raise typer.BadParameter(f"{location} has {', '.join(names)}. Name one, as in {location}:{names[0]}")
+    for name, value in vars(module).items():
+        if command := _command_for(value):
+            raise typer.BadParameter(f"{name} in {location} is not {expected}. Run: politics {command} {location}")
+    raise typer.BadParameter(f"{location} does not have {expected} at its top level")
+
+
+def _is_only_a_base(value: object, others: list[object]) -> bool:
+    """Return whether `value` is a worker class without a group that only serves as the base of one of `others`."""
+    if not isinstance(value, type) or getattr(value, "group", None):
+        return False
+    return any(isinstance(other, type) and other is not value and issubclass(other, value) for other in others)
+
+
+def _command_for(found: object) -> str:
+    """Return the command that runs this object, or "". It compares names, because `Jobs` needs an extra."""
+    is_class = isinstance(found, type)
+    cls = found if isinstance(found, type) else type(found)
+    ours = [base for base in cls.__mro__ if base.__module__.partition(".")[0] == "politics"]
+    names = {base.__name__ for base in ours}
+    if is_class:
+        is_worker = cls not in ours and not names.isdisjoint({"GroupWorker", "ShardWorker"})
+        return "run" if is_worker else ""
+    if "Scheduler" in names:
+        return "run"
+    return "work" if "Jobs" in names else ""
 
 
 def import_application(location: str) -> ModuleType:

@@ -118,6 +118,11 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
     """
     if ":" not in target and (" " in target.strip() or target.startswith("@")):
         return [TickPolicy(target, Cron(target, timezone or "UTC"))]
+    if ":" not in target and not target.endswith(".py"):
+        raise typer.BadParameter(
+            f"{target!r} is not a cron expression, FILE.py or MODULE:NAME. "
+            f"For the next run of a group or job, run: politics status {quote(target)}"
+        )
     if timezone is not None:
         raise typer.BadParameter("--timezone applies only to a cron expression. Set `timezone` in the worker's class")
     os.environ.setdefault("POLITICS_STORE", "memory://")  # avoids the warning about the default store

@@ -18,6 +18,11 @@ NEGATIVE_NUMBER = r"-((0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?|Infinity)"
 NO_BREAK_HYPHEN = "\N{NON-BREAKING HYPHEN}"
 """Replaces hyphens while text is wrapped, so that no line breaks inside an option's name."""
 MAX_COLUMNS = 80
+PARSER_CHANGED = (AttributeError, LookupError, TypeError, ValueError)
+"""What a change in typer's undocumented `make_parser` would raise. It only serves hints, so commands do without it."""
+QUOTED_OR_WORD = r"""(?<!\w)'(?:[^'\\]|\\.)*'|(?<!\w)"(?:[^"\\]|\\.)*"|\S+"""
+MAX_VALUE_CHARACTERS = 200
+"""Longer than any ordinary path or URL, which an error should show whole."""
 
 
 class WrappedHelp:
@@ -60,7 +65,10 @@ class Command(WrappedHelp, TyperCommand):
 
     def _warn_of_repeated_options(self, ctx: Any, args: list[str]) -> None:
         """Report options that take one value but got several. Wrapper scripts rely on the last one winning."""
-        _, _, given = self.make_parser(ctx).parse_args([*args])
+        try:
+            _, _, given = self.make_parser(ctx).parse_args([*args])
+        except PARSER_CHANGED:
+            return
         for param in dict.fromkeys(given):
             is_flag = getattr(param, "is_flag", False)
             if given.count(param) > 1 and not (is_argument(param) or param.multiple or is_flag):
@@ -98,8 +106,11 @@ class Command(WrappedHelp, TyperCommand):
 
     def _has(self, ctx: Any, words: list[str], argument: Any) -> bool:
         """Return whether `words` supply a value for `argument`. Raises the same errors as `parse_args`."""
-        values, _, _ = self.make_parser(ctx).parse_args([*words])
-        return isinstance(values[argument.name], str)
+        try:
+            values, _, _ = self.make_parser(ctx).parse_args([*words])
+            return isinstance(values[argument.name], str)
+        except PARSER_CHANGED:
+            return bool(words)
 
 
 def is_command(words: list[str]) -> bool:
@@ -189,26 +200,41 @@ def _restyle_usage_error(exc: Any, ctx: Any) -> None:
     def show(*_: object) -> None:
         from politics.cli.common import err, print_error
 
-        print_error(exc.format_message().removeprefix("Invalid value: ").removesuffix("."))
+        print_error(shorten_values(exc.format_message().removeprefix("Invalid value: ").removesuffix(".")))
         err.print(f"Run `{(getattr(exc, 'ctx', None) or ctx).command_path} --help` for usage.")
 
     exc.show = show
 
 
+def shorten_values(message: str) -> str:
+    """Cut the middle out of each very long value in an error message. typer's own errors quote them whole."""
+
+    def shorten(match: re.Match[str]) -> str:
+        value = match[0]
+        if len(value) <= MAX_VALUE_CHARACTERS:
+            return value
+        kept = MAX_COLUMNS // 2
+        return f"{value[:kept]}...{value[-kept:]}"
+
+    return re.sub(QUOTED_OR_WORD, shorten, message)
+
+
 def _two_columns(lists: Mapping[str, list[tuple[str, str]]]) -> list[str]:
-    """Lay out titled lists of (name, summary) side by side, two at a time."""
-    names = [[name for rows in [*lists.values()][side::2] for name, _ in rows] for side in (0, 1)]
-    blocks = [
-        [f"{title}:", *(f"  {name:{max(map(len, names[index % 2]))}}  {summary}" for name, summary in rows)]
-        for index, (title, rows) in enumerate(lists.items())
+    """Lay out titled lists of (name, summary) in two columns. The lists alternate between left and right."""
+    titles = list(lists)
+    left = _column({title: lists[title] for title in titles[::2]})
+    right = _column({title: lists[title] for title in titles[1::2]})
+    width = max(map(len, left))
+    return [
+        f"{first:{width}}   {second}".rstrip() for first, second in itertools.zip_longest(left, right, fillvalue="")
     ]
-    width = max(len(line) for block in blocks[::2] for line in block)
+
+
+def _column(lists: Mapping[str, list[tuple[str, str]]]) -> list[str]:
+    width = max(len(name) for rows in lists.values() for name, _ in rows)
     lines: list[str] = []
-    for pair in itertools.zip_longest(blocks[::2], blocks[1::2], fillvalue=list[str]()):
-        lines += [
-            "",
-            *(f"{left:{width}}   {right}".rstrip() for left, right in itertools.zip_longest(*pair, fillvalue="")),
-        ]
+    for title, rows in lists.items():
+        lines += ["", f"{title}:", *(f"  {name:{width}}  {summary}" for name, summary in rows)]
     return lines[1:]
 
 

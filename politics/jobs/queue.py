@@ -211,7 +211,7 @@ class Queue:
             StoreUnavailable: the database is still unreachable at the timeout, or it reports a permanent error before
                 any write has succeeded.
         """
-        return self._claim(math.inf if timeout is None else total_seconds(timeout))
+        return self._claim(math.inf if timeout is None else total_seconds(timeout, "timeout", error=BadJob))
 
     def _claim(self, timeout: float, before: Watermark | None = None) -> Job | None:
         """Implement `claim`. With `before`, claim only jobs that existed at that point, each at most once."""

@@ -60,7 +60,10 @@ def open_admin(url: str | None) -> Iterator[JobAdmin]:
     require_extra()
     url = url or os.environ.get("POLITICS_JOBS", "")
     if not url:
-        raise BadPolicy("No job database is configured. Pass --database sqlite:////path/jobs.db or set $POLITICS_JOBS")
+        raise BadPolicy(
+            "No job database is configured. Pass --database sqlite:////path/jobs.db or set $POLITICS_JOBS. "
+            "For the jobs of a Scheduler, use `politics status`"
+        )
     with contextlib.closing(Database(url, create=False)) as database:
         yield JobAdmin(database)
 

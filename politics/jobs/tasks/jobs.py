@@ -104,7 +104,9 @@ class Jobs:
     def __init__(
         self, url: str, *, results: str | None = None, lease: Duration = 30.0, on_dead: OnDead | None = None
     ) -> None:
-        self.database, self.lease, self.on_dead = Database(url), total_seconds(lease), on_dead
+        self.database = Database(url)
+        self.lease = total_seconds(lease, "lease", error=BadJob)
+        self.on_dead = on_dead
         self.results = ResultStore(results) if results else None
         self._tasks: dict[str, RegisteredTask] = {}
         self._queues: dict[str, Queue] = {}
@@ -158,7 +160,13 @@ class Jobs:
         Raises:
             BadJob: `work` cannot be a task, an option is invalid, or the name is taken.
         """
-        options = TaskOptions(queue, retries, total_seconds(backoff), total_seconds(timeout), total_seconds(keep))
+        options = TaskOptions(
+            queue,
+            retries,
+            total_seconds(backoff, "backoff", error=BadJob),
+            total_seconds(timeout, "timeout", error=BadJob),
+            total_seconds(keep, "keep", error=BadJob),
+        )
         if work is None:
             return lambda work: self._add(work, name, options, find)
         return self._add(work, name, options, find)

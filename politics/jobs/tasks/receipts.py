@@ -21,7 +21,7 @@ from election.stores.memcached.register import MemcachedRegister
 from election.stores.prefix import adapter_of
 from politics.jobs.admin import JobAdmin
 from politics.jobs.database import Database
-from politics.jobs.errors import NoResult
+from politics.jobs.errors import BadJob, NoResult
 from politics.jobs.status import JobStatus, read_job, status
 from politics.jobs.tables import JobState
 from politics.jobs.typed_json import dumps, loads
@@ -141,7 +141,7 @@ class Receipt:
             StoreUnavailable: the database is still unreachable at the timeout, or reports a permanent error.
         """
         now = SystemClock().now
-        end = now() + (math.inf if timeout is None else total_seconds(timeout))
+        end = now() + (math.inf if timeout is None else total_seconds(timeout, "timeout", error=BadJob))
         return retrying(
             SystemClock(),
             first=0.02,

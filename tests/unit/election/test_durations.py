@@ -6,10 +6,12 @@ from datetime import timedelta
 
 import pytest
 
+from discovery import Registry
+from discovery.errors import BadTime
 from election import BadPolicy, Candidate, LeasePolicy, Lock, NotElected, Semaphore, open_register
 from election.durations import format_duration, parse_duration, to_seconds
 from election.testing import FakeClock
-from politics.jobs import Jobs, JobWorker
+from politics.jobs import BadJob, Jobs, JobWorker
 from politics.leading import Standing
 
 
@@ -66,6 +68,36 @@ def test_jobs_accept_a_timedelta(tmp_path):
         assert jobs.queue("default").claim(NO_WAIT) is None
         with pytest.raises(TimeoutError):
             jobs.later(task, "abc").result(NO_WAIT)
+
+
+def test_locks_and_leading_accept_text():
+    with Lock("text", store="memory://durations", ttl="1m", timeout="5s") as term:
+        assert term.ttl == 60
+        assert not term.lost.wait("0")
+        with pytest.raises(NotElected):
+            Candidate(open_register("memory://durations"), "text", LeasePolicy("60")).campaign("0s")
+    standing = Standing("x", print, grace="2s", time_limit="1h", lease_ttl="5")
+    assert (standing.grace, standing.policy.ttl) == (2, 5)
+
+
+def test_jobs_accept_text(tmp_path):
+    with closing(Jobs(f"sqlite:///{tmp_path}/jobs.db", lease="1m")) as jobs:
+        jobs.task(len, backoff="2", timeout="3s", keep="1d")
+        options = jobs.tasks["len"].options
+        assert (jobs.lease, options.backoff, options.timeout, options.keep) == (60, 2, 3, 86_400)
+        assert jobs.queue("default").claim("0") is None
+        with pytest.raises(BadJob, match="backoff"):
+            jobs.task(abs, backoff="soon")
+
+
+def test_registry_accepts_text():
+    with Registry(store="memory://durations", keep="1m", timeout="30s", heartbeat="1") as registry:
+        url = registry.register("Names", ["a"], expires="1h", check=lambda: True, check_interval="1m")
+        assert registry.lookup(url, timeout="30s").count("a") == 1
+        with registry.borrow(url, ttl="1m", timeout="30s") as names:
+            assert names.count("a") == 1
+        with pytest.raises(BadTime):
+            registry.find("Missing", timeout="soon")
 
 
 def test_fake_clock_accepts_a_timedelta():

@@ -171,9 +171,9 @@ def test_invalid_arguments_are_rejected(site: Site, monkeypatch: pytest.MonkeyPa
             {},
             "job in tests.integration.politics.jobs.app does not exist. Available: jobs",
         ),
-        ("C:/shop/app.py", {}, "Invalid target 'C:/shop/app.py'"),
+        ("C:/shop/app.py", {}, "No such file: C:/shop/app.py"),
         ("tests.integration.politics.jobs.app:Jobs", {}, "Jobs in tests.integration.politics.jobs.app is not a Jobs"),
-        ("tests.integration.politics.jobs.app", {}, "Invalid target"),
+        ("tests.integration.politics.jobs.app:", {}, "Invalid target"),
         ("tests.integration.politics.jobs.app:jobs", {"queues": ["alone"]}, "hang has a timeout"),
         ("tests.integration.politics.jobs.app:jobs", {"processes": 2, "concurrency": 2}, "--concurrency"),
     ):

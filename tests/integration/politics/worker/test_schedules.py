@@ -554,7 +554,7 @@ def test_next_shows_the_ticks_of_an_expression() -> None:
         (["bills.py:Slots"], "bills.py:Slots has no schedule: it runs every 60 s"),
         (["bills.py:Beef"], "Beef in bills.py does not exist. Available: Bills, Broken, Prompt, Slots"),
         (["bills.py:Broken"], "schedule 'nonsense' has 1 fields"),
-        (["bills.py"], "Invalid target"),
+        (["bills.py"], "Name one"),
     ],
 )
 def test_next_rejects_an_invalid_schedule(tmp_path: Path, words: list[str], fragment: str) -> None:

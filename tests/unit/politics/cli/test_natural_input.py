@@ -1,0 +1,89 @@
+"""What people naturally type on the command line works, or the error names the right command."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from politics import Scheduler, run_history
+from politics.cli.usage import Command
+from tests.support.commands import politics
+from tests.support.waiting import until
+
+MAILER = """
+from politics import TokenWorker
+
+class Base(TokenWorker):
+    announce = False
+
+class Mailer(Base):
+    group = "mailer"
+    schedule = "@daily"
+
+    def perform(self):
+        raise SystemExit(7)
+
+Alias = Mailer
+"""
+SHOP = "from politics import Scheduler\njobs = Scheduler('shop')\njobs.every(60)(print)"
+TASKS = "from politics.jobs import Jobs\njobs = Jobs('sqlite:///jobs.db')"
+
+
+def test_target_needs_no_name_if_there_is_one_choice(tmp_path: Path) -> None:
+    (tmp_path / "lone_mailer.py").write_text(MAILER.replace('schedule = "@daily"', ""))
+    (tmp_path / "lone_shop.py").write_text(SHOP)
+    assert politics("run", "lone_mailer.py", "--store", "memory://lone", cwd=tmp_path).status == 7
+    assert politics("next", "lone_shop.py", cwd=tmp_path).status == 0
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "advice"),
+    [
+        ("run natural.py", MAILER + SHOP, "Mailer, jobs"),
+        ("run natural.py", "", "does not have a worker"),
+        ("run natural.py", TASKS, "politics work natural.py"),
+        ("work natural.py:jobs", SHOP, "politics run natural.py:jobs"),
+        ("work natural.py", MAILER, "politics run natural.py"),
+        ("next billing", "", "politics status billing"),
+        ("next shop/bill", "", "politics status shop/bill"),
+    ],
+    ids=["several", "none", "queue", "scheduler", "worker", "group", "job"],
+)
+def test_error_names_the_right_command(tmp_path: Path, words: str, code: str, advice: str) -> None:
+    (tmp_path / "natural.py").write_text(code)
+    ended = politics(*words.split(), cwd=tmp_path)
+    assert ended.status == 2
+    assert advice in ended.said
+
+
+def test_history_without_a_name_lists_every_run(tmp_path: Path) -> None:
+    store = f"sqlite:///{tmp_path}/leases.db"
+    assert politics("history", "--store", store, "--json").out.strip() == "[]"
+    for name in ("shop", "bank"):
+        jobs = Scheduler(name, store=store, announce=False)
+        jobs.every("1d", at_start=True, name="job")(lambda: None)
+        with jobs:
+            until(lambda name=name: run_history(name, store=store), "a run")
+    runs = json.loads(politics("history", "--store", store, "--json").out)
+    assert [run["group"] for run in runs] == ["bank/job", "shop/job"]
+    assert "shop/job" in politics("history", "--store", store).out
+
+
+@pytest.mark.parametrize("words", ["history -n", "history --since", "run", "run x.py:X --lease-ttl", "next"])
+def test_error_quotes_at_most_a_line(words: str) -> None:
+    ended = politics(*words.split(), "wrong\n" * 1000)
+    assert ended.status == 2
+    assert len(ended.err) < 500
+
+
+def test_commands_survive_a_change_in_typers_parser(monkeypatch: pytest.MonkeyPatch) -> None:
+    real = Command.make_parser
+
+    def changed(self: Command, ctx: Any) -> Any:
+        """Work only for typer's own call, which is the first."""
+        monkeypatch.setattr(Command, "make_parser", None)
+        return real(self, ctx)
+
+    monkeypatch.setattr(Command, "make_parser", changed)
+    assert politics("next", "@daily").status == 0
