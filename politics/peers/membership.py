@@ -31,7 +31,7 @@ from politics.peers.peer import (
     polls_suffice,
     safe_url,
 )
-from politics.peers.timing import timing_of
+from politics.peers.timing import REMEDIES, timing_of
 from politics.settings import heartbeat
 
 log = logging.getLogger("politics")
@@ -195,9 +195,8 @@ class Membership:
                 host = min(peer.host for peer in members_by_value[theirs])
                 warn_once(
                     log,
-                    "%s: the members disagree on %s: %s here, but %s on %s. This is normal while a deployment changes "
-                    "it. Otherwise deploy the same settings everywhere; `politics doctor` lists the processes",
-                    display_name(me), setting, ours[setting], theirs, host,
+                    "%s: the members disagree on %s (%s here, but %s on %s), so %s",
+                    display_name(me), setting, ours[setting], theirs, host, REMEDIES[setting],
                 )  # fmt: skip
 
     def is_identity_due(self) -> bool:

@@ -24,6 +24,13 @@ class Timing(NamedTuple):
         return {name: text for name, text in self._asdict().items() if text}
 
 
+REMEDIES = {
+    "schedule": "the job runs on the schedule of whichever process leads. Deploy the same one everywhere",
+    "lease_ttl": "there can be two leaders if the store loses its data. Stop the group to set one lease_ttl",
+}
+"""What a disagreement on each setting means, and what to do about it."""
+
+
 def timing_of(schedule: str, lease_ttl: float) -> Timing:
     """Return the timing to announce, given the description of a schedule and the lease's length in seconds."""
     if not _fits(schedule):

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from election.durations import format_duration
 from politics.peers.peer import Peer, disagreements, distinct_stores
+from politics.peers.timing import REMEDIES
 
 MIN_VERSION = (1, 4, 0)
 MAX_LISTED_NAMES = 10  # names listed in one finding
@@ -116,11 +117,9 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
 def _check_timing(group: str, members: Sequence[Peer]) -> Iterator[Finding]:
     for setting, members_by_value in disagreements(members).items():
         values = [f"{value} on {_processes(peers)}" for value, peers in sorted(members_by_value.items())]
-        yield advice(
-            f"peers of {group}",
-            f"disagree on {setting}: {'; '.join(values[:MAX_LISTED_NAMES])}",
-            "finish the deployment, or give different applications different group names",
-        )
+        severity = danger if setting == "lease_ttl" else advice
+        text = f"disagree on {setting}: {'; '.join(values[:MAX_LISTED_NAMES])}"
+        yield severity(f"peers of {group}", text, REMEDIES[setting])
 
 
 def _processes_using(members: Sequence[Peer], store: str) -> str:
