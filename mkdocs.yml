@@ -38,6 +38,7 @@ nav:
   - Operations:
       - Operating a store: docs/store-operations.md
       - Kubernetes: docs/kubernetes.md
+      - Monitoring reference: docs/monitoring-reference.md
       - Run history: docs/history.md
       - Dashboard: docs/dashboard.md
       - Troubleshooting: docs/troubleshooting.md

@@ -158,7 +158,7 @@ def test_store_is_reachable_from_its_first_response_until_it_fails() -> None:
         assert metrics.store_reachable is reachable, kind
 
 
-@pytest.mark.parametrize("file", ["deploy/alerts.yaml", "docs/monitoring.md"])
+@pytest.mark.parametrize("file", ["deploy/alerts.yaml", "docs/monitoring-reference.md"])
 def test_alerts_refer_to_existing_metrics(file: str) -> None:
     known = {"politics_jobs_total", "politics_job_seconds"}  # from `JobMetrics`
     for family in Metrics("pork").registry.collect():

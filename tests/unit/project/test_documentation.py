@@ -118,7 +118,7 @@ def test_every_environment_variable_is_documented() -> None:
 
 
 def test_monitoring_page_lists_exactly_the_event_kinds() -> None:
-    table = (ROOT / "docs/monitoring.md").read_text().partition("| event | fields")[2].partition("\n\n")[0]
+    table = (ROOT / "docs/monitoring-reference.md").read_text().partition("| event | fields")[2].partition("\n\n")[0]
     named = [name for row in table.splitlines() for name in re.findall(r"`(\w+)`", row.split("|")[1])]
     assert len(named) == len({*named})
     assert {*named} ^ {*map(str, EventKind)} == set(), "these are only in the table, or only in EventKind"
