@@ -299,7 +299,9 @@ class Engine:
 
     def assign_instance_name(self, local: LocalAnnouncement, first: int) -> None:
         """Announce under the first instance name that this beacon does not use, numbering from `first`."""
-        candidates = (instance(local.subject, self.host[0], os.getpid(), number) for number in itertools.count(first))
+        # Other browsers identify a service by its name, so that must survive a restart. Beacons use the TXT record.
+        pid = os.getpid() if local.type == SERVICE_TYPE else None
+        candidates = (instance(local.subject, self.host[0], pid, number) for number in itertools.count(first))
         local.instance_name = next(
             instance_name for instance_name in candidates if service_key(instance_name, local.type) not in self.by_key
         )

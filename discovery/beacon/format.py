@@ -173,9 +173,13 @@ def _is_address(text: str) -> bool:
     return True
 
 
-def instance(subject: str, host: str, pid: int, number: int) -> str:
+def instance(subject: str, host: str, pid: int | None, number: int) -> str:
     """Return a DNS-SD instance name such as `Stock on web1 (4711)`. A `number` above 1 is appended as a suffix."""
-    tail = f" on {_dns_label(host, 24)} ({pid})" + (f" {number}" if number > 1 else "")
+    tail = f" on {_dns_label(host, 24)}"
+    if pid is not None:
+        tail += f" ({pid})"
+    if number > 1:
+        tail += f" {number}"
     return _dns_label(subject, MAX_LABEL_BYTES - len(tail.encode())) + tail
 
 

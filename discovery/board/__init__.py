@@ -163,13 +163,17 @@ class Board:
         """Trigger a poll because a participant's announcements have changed. Does not block."""
         self._wake.set()
 
-    def settle(self, wait: float) -> None:
-        """Wait up to `wait` seconds for a complete write and read. Return early if the store is unreachable."""
-        if not self.trouble:
-            done = threading.Event()
-            self._waiting.append(done)
-            self._wake.set()
-            done.wait(wait)
+    def settle(self, wait: float) -> bool:
+        """Wait up to `wait` seconds for a complete write and read, and return whether there was one.
+
+        Return early if the store is unreachable.
+        """
+        if self.trouble:
+            return False
+        done = threading.Event()
+        self._waiting.append(done)
+        self._wake.set()
+        return done.wait(wait) and not self.trouble
 
     def suspect(self, voice: BoardParticipant, name: str) -> None:
         """Redeliver an evicted announcement if it is still there once a dead process's would have expired."""
@@ -204,11 +208,19 @@ class Board:
     def _is_eager(self) -> bool:
         return any(participant.haste for participant in self._participants)
 
+    def _current_notices(self) -> dict[str, Properties]:
+        notices: dict[str, Properties] = {}
+        for participant in self._participants:
+            notices |= _with_kind_prefix(participant.kind, participant.says())
+        return notices
+
     def _on_failure(self, error: BaseException, attempt: int) -> None:
         self.trouble, self._last_failure = str(error) or type(error).__name__, uptime()
         is_logged_elsewhere = all(participant.logs_outages for participant in self._participants)
-        is_read_only = not self._notices  # such a caller reports the failure itself
-        if attempt == FAILURES_BEFORE_WARNING and not (is_logged_elsewhere or is_read_only):
+        # Ask the participants: `_notices` is empty until a poll has reached the store. A reader gets an error instead.
+        is_announcing = any(participant.says() for participant in self._participants)
+        is_new_outage = attempt >= FAILURES_BEFORE_WARNING and not self._warned
+        if is_new_outage and is_announcing and not is_logged_elsewhere:
             self._warned = True
             log.warning("announcements through the store are suspended until it is reachable: %s", error)
         while self._waiting:
@@ -268,10 +280,7 @@ class Board:
         everything = eager or waiting > 0
         if changed := version is None or version != reader.version or everything > reader.complete:
             reader.read(store, everything=everything)
-        notices: dict[str, Properties] = {}
-        for participant in self._participants:
-            notices |= _with_kind_prefix(participant.kind, participant.says())
-        self._notices = notices
+        self._notices = notices = self._current_notices()
         if notices:
             writer.write(store, notices, written, reader.roster, due=due)
         else:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Self, TypeVar, overload
 
 from discovery._compat.arguments import positional_duration
-from discovery.errors import BadTime
+from discovery.errors import BadTime, ServiceOnLoan
 from discovery.registry.finder import Finder
 from discovery.registry.lending.borrowing import Borrowing
 from discovery.registry.lending.rules import DEFAULT_TTL_SECONDS
@@ -16,9 +16,10 @@ from discovery.registry.lending.waiter import Terms
 from discovery.registry.loan import Grant, Loan
 from discovery.registry.offer import Provider, Service
 from discovery.registry.url import ServiceQuery
-from discovery.registry.view import ServiceView
+from discovery.registry.view import ServiceView, Wanted
 from discovery.registry.watch import ProviderWatch, Watch
 from discovery.remote.cancellation import Wakeup
+from discovery.remote.threads import BlockingOperation
 from discovery.tuples.entry import seconds_or_forever
 from discovery.tuples.template import Fields
 from election.durations import Duration, total_seconds
@@ -68,7 +69,7 @@ class ServiceConsumer:
         """
         if interface is not None and not callable(interface):
             timeout = positional_duration("timeout", interface)
-        return self.start()._finder.find(ServiceQuery.from_url(url), url, timeout)
+        return self._find(ServiceQuery.from_url(url), url, timeout)
 
     @overload
     def find(self, name: str, *, timeout: Duration | None = 1.0) -> Any: ...
@@ -83,15 +84,15 @@ class ServiceConsumer:
         """Like `lookup`, but by name in any app. Several providers are returned round-robin."""
         if interface is not None and not callable(interface):
             timeout = positional_duration("timeout", interface)
-        return self.start()._finder.find(ServiceQuery.from_name(name), name, timeout)
+        return self._find(ServiceQuery.from_name(name), name, timeout)
 
     async def alookup(self, url: str, *, timeout: Duration | None = 1.0) -> Any:
         """Like `lookup`, without blocking the event loop. Returns an `AsyncProxy`, whose calls are awaited."""
-        return await self._finder.afind(ServiceQuery.from_url(url), url, timeout)
+        return await self._afind(ServiceQuery.from_url(url), url, timeout)
 
     async def afind(self, name: str, *, timeout: Duration | None = 1.0) -> Any:
         """Like `find`, without blocking the event loop. Returns an `AsyncProxy`, whose calls are awaited."""
-        return await self._finder.afind(ServiceQuery.from_name(name), name, timeout)
+        return await self._afind(ServiceQuery.from_name(name), name, timeout)
 
     def services(self, template: Fields = (None, None, None, None)) -> list[Service]:
         """Return the known services in alphabetical order, including those on loan but not unhealthy ones.
@@ -200,3 +201,16 @@ class ServiceConsumer:
             return self.start()._borrowing.acquire(terms, wakeup)
 
         return Loan(url, length, acquire)
+
+    def _find(self, wanted: Wanted, requested: str, timeout: Duration | None) -> Any:
+        try:
+            return self.start()._finder.find(wanted, requested, timeout)
+        except ServiceOnLoan:
+            raise self._borrowing.on_loan_error(wanted, requested) from None
+
+    async def _afind(self, wanted: Wanted, requested: str, timeout: Duration | None) -> Any:
+        try:
+            return await self._finder.afind(wanted, requested, timeout)
+        except ServiceOnLoan:
+            error = await BlockingOperation(lambda: self._borrowing.on_loan_error(wanted, requested)).result()
+            raise error from None

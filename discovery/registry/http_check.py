@@ -3,7 +3,7 @@
 import base64
 import ssl
 import string
-from http.client import HTTPException, IncompleteRead
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
 from os import PathLike
 from urllib import request
 from urllib.error import HTTPError, URLError
@@ -14,6 +14,7 @@ from election.runtime.forks import no_fork
 
 MAX_BODY_BYTES = 1 << 20
 """How much of a response is read. Servers log an error if the client hangs up earlier."""
+MAX_INTERIM_RESPONSES = 100
 _ENDLESS_TYPES = ("text/event-stream", "multipart/x-mixed-replace")
 _HEADERS = {"User-Agent": "politics-health-check", "Accept": "*/*"}
 
@@ -45,8 +46,7 @@ class HTTPCheck:
         hops, opener = _Hops(self._address), request.OpenerDirector()
         for handler in (
             hops,
-            request.HTTPHandler(),
-            request.HTTPSHandler(context=self._context),
+            _Connector(self._context),
             request.UnknownHandler(),
             request.HTTPCookieProcessor(),
             request.HTTPErrorProcessor(),
@@ -77,6 +77,40 @@ class HTTPCheck:
                 if response.length and len(body) < MAX_BODY_BYTES:
                     raise IncompleteRead(body, response.length)
         return ""
+
+
+class _FinalResponse(HTTPResponse):
+    """Skips interim responses, such as `103 Early Hints`. The standard library skips only `100 Continue`."""
+
+    def begin(self) -> None:
+        for _ in range(MAX_INTERIM_RESPONSES):
+            super().begin()
+            if self.status not in range(102, 200):
+                return
+            self.headers = None  # type: ignore[assignment]  # otherwise `begin` reads nothing
+        raise HTTPException(f"more than {MAX_INTERIM_RESPONSES} interim responses")
+
+
+class _Connection(HTTPConnection):
+    response_class = _FinalResponse
+
+
+class _SecureConnection(HTTPSConnection):
+    response_class = _FinalResponse
+
+
+class _Connector(request.HTTPSHandler, request.HTTPHandler):
+    """Opens HTTP and HTTPS URLs, and waits for the final response."""
+
+    def __init__(self, context: ssl.SSLContext) -> None:
+        super().__init__(context=context)
+        self._tls = context
+
+    def http_open(self, hop: request.Request) -> HTTPResponse:
+        return self.do_open(_Connection, hop)
+
+    def https_open(self, hop: request.Request) -> HTTPResponse:
+        return self.do_open(_SecureConnection, hop, context=self._tls)
 
 
 class _Hops(request.BaseHandler):

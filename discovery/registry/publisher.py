@@ -17,7 +17,7 @@ from math import inf
 from typing import Any
 
 from discovery import beacon
-from discovery.addresses import loopback_id
+from discovery.addresses import is_this_host, loopback_id
 from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry.lending.owner import DeviceOwner
 from discovery.registry.local_urls import explain_host_scope, probe_scope
@@ -46,6 +46,9 @@ must still listen first, and will see the claim.
 FAST_CLAIM_GAP_SECONDS = 0.0007
 """Paces claims that skip the wait, so that no announcement sits in a send queue while a rival is listening."""
 log = logging.getLogger("discovery")
+
+_Rival = tuple[ServiceURL, str]
+"""One of our services, and the URL of another provider of it."""
 
 
 class Publisher:
@@ -81,6 +84,7 @@ class Publisher:
         self._served: dict[str, Address | None] = {}
         self._cleanups: dict[str, Callable[[], object]] = {}
         self._unique: set[str] = set()  # services registered without `shared`
+        self._reported_rivals: set[_Rival] = set()
         self._expiring: TupleSpace | None = None
         # `_lock` guards adding and removing offers. Lock order: `_lock`, the lock of `loans`, `_announcing`.
         self._lock, self._announcing = threading.Lock(), threading.Lock()
@@ -109,6 +113,7 @@ class Publisher:
             if draft.unique or any(other.unique for other in self._view.providers(service_url)):
                 self._check_name_free(service_url, "")
             draft = self._with_scope(draft)
+            self._warn_if_behind_nat(draft)
             skip_wait = draft.unique and self._is_uncontested(service_url.app)
             mine = self._publish(draft, target, unhealthy, skip_wait=skip_wait)
             try:
@@ -306,10 +311,27 @@ class Publisher:
         if offer.local_url is None:
             return offer
         scope = probe_scope(offer.service.url, self._server.hosts, offer.scope)
-        if scope == "host" != offer.scope:
+        is_narrower = scope == "host" and offer.scope != "host"
+        if is_narrower:
             reason = explain_host_scope(offer.service.url)
             log.warning("%s is only available on this host, because %s", offer.service_url, reason)
         return replace(offer, scope=scope, loopback_id=loopback_id())
+
+    def _warn_if_behind_nat(self, offer: Offer) -> None:
+        """Warn if other hosts will use a loopback or wildcard URL with an address that is not this machine's.
+
+        The port may be mapped to another number, or to another service. A probe cannot tell who has answered it.
+        """
+        local = offer.local_url
+        if local is None or local.fixed or is_this_host(local.choose(self._server.hosts)):
+            return
+        log.warning(
+            "%s: clients will use %s instead of %s, but that address is not this machine's own. Unless the port is "
+            "published under the same number, they reach another service. Register the published address instead",
+            offer.service_url,
+            printable_url(local.at(self._server.hosts)),
+            printable_url(offer.service.url),
+        )
 
     def _update_scopes(self) -> None:
         """Announce the scope of each server that has started, or has begun to listen on the network."""
@@ -343,8 +365,8 @@ class Publisher:
                     with _logged(f"cannot withdraw expired service {key}"):
                         self.withdraw(offer)
 
-    def _rivals(self) -> set[tuple[ServiceURL, str]]:
-        """Return (service URL, other provider's URL) for each unshared service that has a second provider.
+    def _rivals(self) -> set[_Rival]:
+        """Return the second provider of each unshared service that has one.
 
         This happens when a provider was paused or partitioned for long enough that another one claimed the name.
         """
@@ -356,23 +378,31 @@ class Publisher:
             if other.name != mine.name
         }
 
-    def _maintain(self) -> None:
-        """Re-announce offers when this host's addresses change or their signatures age, and warn of rivals.
+    def _warn_of_rivals(self, earlier: set[_Rival]) -> set[_Rival]:
+        """Warn once of each rival that is also in `earlier`, the result of the previous call. Return the current ones.
 
-        A rival is only reported if it outlasts a heartbeat, since the loser of a tie withdraws automatically.
+        A rival has to outlast a heartbeat, since the loser of a tie withdraws automatically.
         """
-        hosts, signed = self._server.hosts, uptime()
-        before, reported = set[tuple[ServiceURL, str]](), set[tuple[ServiceURL, str]]()
+        current = self._rivals()
+        lasting = current & earlier
+        for url, endpoint in lasting - self._reported_rivals:
+            log.warning("%s is also provided at %s, so callers alternate between both; stop one", url, endpoint)
+        self._reported_rivals = lasting
+        return current
+
+    def _maintain(self) -> None:
+        """Re-announce offers when this host's addresses change or their signatures age, and warn of rivals."""
+        announced_hosts = self._server.hosts
+        announced_at = uptime()
+        rivals = set[_Rival]()
         while not self._closed.wait(min(self._heartbeat, SIGNATURE_REFRESH_SECONDS)):
             self._update_scopes()
-            rivals = self._rivals()
-            for url, endpoint in (rivals & before) - reported:
-                log.warning("%s is also provided at %s, so callers alternate between both; stop one", url, endpoint)
-            before, reported = rivals, rivals & (reported | before)
-            if (now := self._server.hosts) != hosts or (
-                self._secret and uptime() - signed >= SIGNATURE_REFRESH_SECONDS
-            ):
-                hosts, signed = now, uptime()
+            rivals = self._warn_of_rivals(rivals)
+            hosts = self._server.hosts
+            signatures_are_old = self._secret and uptime() - announced_at >= SIGNATURE_REFRESH_SECONDS
+            if hosts != announced_hosts or signatures_are_old:
+                announced_hosts = hosts
+                announced_at = uptime()
                 for key in list(self.offers):
                     with _logged(f"cannot announce {key} again"):
                         self._change(key, None)

@@ -38,6 +38,7 @@ from discovery.registry.publisher import LISTEN_SECONDS, Publisher
 from discovery.registry.ring_transport import RingTransport
 from discovery.registry.settings import draft_offer, reject_unexpanded
 from discovery.registry.shutdown import close_at_exit, drain_calls
+from discovery.registry.subnets import wait_for_subnets
 from discovery.registry.transport import MulticastTransport, OfferTransport, Properties
 from discovery.registry.upkeep import keep_up
 from discovery.registry.url import check_name
@@ -157,12 +158,20 @@ class Registry(ServiceConsumer):
     def start(self) -> Registry:
         """Start discovering services. Idempotent.
 
+        A registry that has an `app`, or that registers a service, waits up to two minutes for a subnet in `interfaces`.
+
         Raises:
             MulticastUnavailable: this host has no multicast.
             DiscoveryError: the registry is closed.
         """
+        return self._start(is_provider=bool(self._arguments["app"]))
+
+    def _start(self, *, is_provider: bool) -> Registry:
         if self._started:
             return self
+        if is_provider and self._interfaces:
+            uses_mdns = isinstance(self._transport, MulticastTransport)
+            wait_for_subnets(self._interfaces, self._closed, needs_all=uses_mdns)
         with self._starting:
             self._check_open()
             if not self._started:
@@ -250,7 +259,7 @@ class Registry(ServiceConsumer):
             monitor = HealthMonitor(name, url, check, check_interval, check_timeout, check_failures, check_authority)
         elif check_failures != 1 or check_authority is not None:
             raise TypeError(f"{name}: check_failures and check_authority need check=")
-        self.start()
+        self._start(is_provider=True)
         records = self._standard.prepare(name, url or "", service_type, hostname)
         draft = replace(draft, unique=not (shared or term or device), fence=term.fence if term else 0)
         try:
@@ -262,6 +271,16 @@ class Registry(ServiceConsumer):
             raise
         self._protection.warn_if_exposed(self._server)
         return str(draft.service_url)
+
+    def announced_on(self) -> str:
+        """Return where clients can now find this registry's services, such as `the local network (mDNS)`.
+
+        `register` succeeds during an outage, and the service appears when it ends. Call this to find out.
+
+        Raises:
+            DiscoveryError: the store or ring is unreachable, or the registry is closed.
+        """
+        return self.start()._transport.confirm()
 
     def unregister(self, name: str, *, device: str | None = None) -> None:
         """Withdraw a service, or only one `device` of it. Further calls to it are rejected, and any loan of it ends.
@@ -358,7 +377,7 @@ class Registry(ServiceConsumer):
 
     def _check_open(self) -> None:
         if self._closed.is_set():
-            raise DiscoveryError(f"{self!r} is closed")
+            raise DiscoveryError(f"The registry of {self.app} is closed")
 
     def _reset_after_fork(self) -> None:
         """Reinitialize in a forked child, which has none of the threads. Celery and gunicorn fork after importing."""

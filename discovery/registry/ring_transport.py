@@ -48,6 +48,11 @@ class RingTransport:
     def settle(self) -> None:
         pass
 
+    def confirm(self) -> str:
+        if self._listener.is_down:
+            raise DiscoveryError(f"Cannot reach {self._listener.where}")
+        return self._listener.where
+
     def start(self) -> None:
         self._listener.start()
         self._writer.start()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from discovery.addresses import store_hosts
 from discovery.beacon import checked_period, pack
 from discovery.board import Board, BoardParticipant, join
+from discovery.errors import DiscoveryError
 from discovery.registry.offer import ANNOUNCEMENT_KIND
 from discovery.registry.transport import AnnouncementHandler, Properties, is_reachable_by_peers
 from election.register import Register
@@ -21,8 +22,9 @@ class StoreTransport:
 
     def __init__(self, store: str | Register, on_announcement: AnnouncementHandler, heartbeat: float) -> None:
         register = open_register(store) if isinstance(store, str) else store
-        self._address = address_of(register)
-        self.hosts = store_hosts(self._address)
+        address = address_of(register)
+        self._name = f"the store {address or repr(register)}"
+        self.hosts = store_hosts(address)
         self._offers: dict[str, Properties] = {}  # copy-on-write, because the board's thread reads it
         self._participant = BoardParticipant(
             ANNOUNCEMENT_KIND, register, lambda: self._offers, on_announcement, closes=isinstance(store, str)
@@ -32,8 +34,9 @@ class StoreTransport:
 
     @property
     def where(self) -> str:
-        down = self._board and self._board.trouble
-        return f"the store {self._address or repr(self._participant.store)}{', which is unreachable' if down else ''}"
+        if self._board and self._board.trouble:
+            return f"{self._name}, which is unreachable"
+        return self._name
 
     def start(self) -> None:
         self._board = join(self._participant, self._period)
@@ -41,6 +44,11 @@ class StoreTransport:
 
     def settle(self) -> None:
         self._started.settle(STORE_TIMEOUT_SECONDS)
+
+    def confirm(self) -> str:
+        if not self._started.settle(STORE_TIMEOUT_SECONDS):
+            raise DiscoveryError(f"Cannot use {self._name}: {self._started.trouble or 'it has not responded'}")
+        return self._name
 
     def publish(self, name: str, properties: Properties) -> None:
         pack(properties)  # apply the mDNS size limit, so that transports stay interchangeable

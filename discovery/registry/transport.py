@@ -58,6 +58,9 @@ class OfferTransport(Protocol):
     def settle(self) -> None:
         """Wait until our offers are visible and current offers have been read. Only a store can; the others return."""
 
+    def confirm(self) -> str:
+        """Return where our offers are visible. Raise `DiscoveryError` if the store or ring is unreachable."""
+
     def publish(self, name: str, properties: Properties) -> None:
         """Publish or replace an announcement without blocking. Raise `BadAnnouncement` if it is invalid."""
 
@@ -103,6 +106,9 @@ class MulticastTransport:
 
     def settle(self) -> None:
         pass
+
+    def confirm(self) -> str:
+        return f"{self._network} (mDNS)"
 
     def publish(self, name: str, properties: Properties) -> None:
         if name in self._announced:

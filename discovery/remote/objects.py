@@ -16,6 +16,7 @@ from election.runtime.forks import call_after_fork
 __all__ = ["ObjectTable", "address_of", "by_reference", "found_at", "goes_by_reference", "method", "readable"]
 
 T = TypeVar("T")
+LOAN_ID_PREFIX = "loan-"
 
 # Shared by all servers in this process, so a returning reference resolves to the original object on any of them.
 # The keys omit the host, because a host can have several addresses and they can change.
@@ -38,6 +39,16 @@ def found_at(address: Address) -> Any:
 def _identity(target: Any) -> object:
     """Return an identity key. Bound methods need their own, because each attribute access creates a new one."""
     return (id(target.__self__), id(target.__func__)) if type(target) is MethodType else id(target)
+
+
+def _no_such_object(object_id: object) -> NoSuchObject:
+    """Return the error for an unknown ID. It quotes the ID, so that a client can tell it from a method's own error."""
+    if isinstance(object_id, str) and object_id.startswith(LOAN_ID_PREFIX):
+        return NoSuchObject(f"The loan {object_id!r} has ended. Use a borrowed service only inside its `borrow` block")
+    return NoSuchObject(
+        f"No object is served as {object_id!r}. The service may have been withdrawn, or the instance may have expired "
+        "while idle"
+    )
 
 
 class ObjectTable:
@@ -94,8 +105,8 @@ class ObjectTable:
         return table.address(object_id, near)
 
     def alias(self, target: Any) -> Address:
-        """Create an additional address for an object. Passing the object by reference never reveals it."""
-        address = self.address(secrets.token_urlsafe(16))
+        """Create an address for one loan of an object. Passing the object by reference never reveals it."""
+        address = self.address(LOAN_ID_PREFIX + secrets.token_urlsafe(16))
         with self._lock:
             self._objects[address.object_id] = target
         return address
@@ -123,10 +134,7 @@ class ObjectTable:
                     self._remove(object_id)
                 self._touch(object_id, 0.0)
             if object_id not in self._objects:
-                raise NoSuchObject(
-                    f"No object is served as {object_id!r}. The service may have been withdrawn, the loan may have "
-                    "ended, or the instance may have expired while idle"
-                )
+                raise _no_such_object(object_id)
             return self._objects[object_id]
 
     def remove(self, target: Any) -> None:

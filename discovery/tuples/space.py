@@ -133,9 +133,13 @@ class TupleSpace:
         with self._notifier, self._lock:
             now = self._settle()
             items = self._state.find_all(wanted, now, after, None if limit is None else limit + 1)
-        more = limit is not None and len(items) > limit
         page = items[:limit]
-        return [thaw(item.stored) for item in page], (page[-1].number if page else after) if more else None
+        tuples = [thaw(item.stored) for item in page]
+        if len(items) == len(page):  # we asked for one item more than the limit, and there was none
+            return tuples, None
+        if not page:  # the limit is 0
+            return tuples, after
+        return tuples, page[-1].number
 
     def notify(
         self, kind: TupleEventKind | None, template: Fields, expires: Duration | None = None, *, limit: int = 1000

@@ -3,6 +3,7 @@
 import contextlib
 import math
 import os
+import queue
 import signal
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -11,9 +12,11 @@ from typing import Annotated
 import typer
 
 from discovery import Registry
+from discovery.errors import DiscoveryError
 from discovery.registry import ServiceURL
 from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS
 from discovery.signals import SignalQueue
+from election.clock import uptime
 from politics.cli.common import open_store, print_error
 from politics.cli.durations import DURATION, duration
 from politics.cli.leased_command import notifying_systemd, require_watchdog, start_error
@@ -69,6 +72,14 @@ def register(
         Path | None,
         typer.Option(metavar="FILE", help="The CA that an HTTPS check trusts.", exists=True, dir_okay=False),
     ] = None,
+    stop_delay: Annotated[
+        float,
+        typer.Option(
+            metavar=DURATION,
+            help="Time between withdrawing the service and signalling COMMAND, so that it can answer queued requests.",
+            parser=duration(infinite=False),
+        ),
+    ] = 0.0,
     *,
     where: RegistryOptions,
     tls: ServerTLSOptions,
@@ -76,7 +87,8 @@ def register(
     """Register any server.
 
     Keeps SERVICE registered until COMMAND exits or, without a command, until SIGTERM or Ctrl-C. Signals are forwarded
-    to COMMAND's own process, not to its workers. SIGTERM and SIGINT withdraw the service first.
+    to COMMAND's own process, not to its workers. SIGTERM and SIGINT withdraw the service first, and reach COMMAND after
+    --stop-delay, or when a second one arrives.
 
     With --check, lookups skip the service until COMMAND is ready, and whenever the check fails.
 
@@ -98,6 +110,8 @@ def register(
     metadata = parse_metadata(meta or [])
     if check is None and (check_failures != 1 or check_authority):
         raise typer.BadParameter("--check-failures and --check-authority require --check")
+    if stop_delay and not command:
+        raise typer.BadParameter("--stop-delay requires a COMMAND, because it delays the signal to that command")
     if command:
         require_watchdog("start the server separately, and run `politics register` with --check")
         try:
@@ -125,10 +139,22 @@ def register(
         )
         signals = stack.enter_context(SignalQueue(*(_server_signals(ignored=False) if command else STOP_SIGNALS)))
         stack.enter_context(notifying_systemd())
-        print_error(f"registered {service}")
+        report_registration(registry, service, uses_mdns=not where.uses_store and where.ring is None)
         if command:
-            raise typer.Exit(run_server(command, signals, withdraw=registry.close))
+            raise typer.Exit(run_server(command, signals, withdraw=registry.close, stop_delay=stop_delay))
         signals.get()
+
+
+def report_registration(registry: Registry, service: str, *, uses_mdns: bool) -> None:
+    """Print where clients can find the service, or why they cannot yet."""
+    try:
+        place = registry.announced_on()
+    except DiscoveryError as exc:
+        print_error(f"clients cannot find {service} yet; retrying. {exc}")
+        return
+    print_error(f"registered {service} on {place}")
+    if uses_mdns and os.environ.get("POLITICS_STORE"):
+        print_error("services do not use $POLITICS_STORE. To announce there, pass --store here and to every client")
 
 
 def parse_metadata(pairs: Sequence[str]) -> dict[str, str]:
@@ -142,8 +168,13 @@ def parse_metadata(pairs: Sequence[str]) -> dict[str, str]:
     return metadata
 
 
-def run_server(command: Sequence[str], signals: SignalQueue, withdraw: Callable[[], object]) -> int:
-    """Run a command and return its exit status. Call `withdraw` before it is asked to stop, and when it exits."""
+def run_server(
+    command: Sequence[str], signals: SignalQueue, withdraw: Callable[[], object], stop_delay: float = 0.0
+) -> int:
+    """Run a command and return its exit status.
+
+    `withdraw` is called `stop_delay` seconds before the command is asked to stop, and when it exits.
+    """
     try:
         child = RunningCommand(command, os.environ, math.inf)
     except OSError as exc:
@@ -153,16 +184,35 @@ def run_server(command: Sequence[str], signals: SignalQueue, withdraw: Callable[
         ignored = _server_signals(ignored=True)
         for number in ignored:
             signal.signal(number, lambda received, _frame: signals.put(received))
+        stop_signals = set[int](STOP_SIGNALS).difference(ignored)
+        is_stopping = False
         while (status := child.poll()) is None:
             number = signals.get()
-            if number in STOP_SIGNALS and number not in ignored:
+            if number in stop_signals and not is_stopping:
+                is_stopping = True
                 withdraw()
+                _let_drain(child, signals, stop_signals, stop_delay)
             if number != signal.SIGCHLD:
                 child.send_to_main(number)  # a server signals its own workers
         withdraw()
         return status
     finally:
         child.clean_up()
+
+
+def _let_drain(child: RunningCommand, signals: SignalQueue, stop_signals: set[int], seconds: float) -> None:
+    """Forward signals for `seconds`, or until the server exits or another stop signal arrives.
+
+    That signal is not forwarded, because many servers take a second one as the order to drop their requests.
+    """
+    deadline = uptime() + seconds
+    with contextlib.suppress(queue.Empty):
+        while uptime() < deadline and child.poll() is None:
+            number = signals.get(deadline - uptime())
+            if number in stop_signals:
+                return
+            if number != signal.SIGCHLD:
+                child.send_to_main(number)
 
 
 def _server_signals(*, ignored: bool) -> list[int]:

@@ -11,13 +11,13 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
-from discovery.errors import ConnectionLost
+from discovery.errors import ConnectionLost, ServiceOnLoan
 from discovery.registry.lending.lender import check_ttl, printable_holder
 from discovery.registry.lending.waiter import RETRY_SECONDS, LoanWaiter, Reservation, Terms
 from discovery.registry.loan import Grant
 from discovery.registry.offer import Offer, Provider, remote_address
 from discovery.registry.transport import OfferTransport
-from discovery.registry.view import ServiceView
+from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
 from discovery.remote.cancellation import Wakeup
 from discovery.remote.client import RESPONSE_GRACE_SECONDS, Client
@@ -26,6 +26,7 @@ from election.clock import uptime
 TIMEOUT_SECONDS = 1.0
 """The timeout of calls that are optional: status queries, and returning a lost loan."""
 MAX_STATUS_THREADS = 16
+MAX_HOLDERS_SHOWN = 3
 log = logging.getLogger("discovery")
 
 
@@ -51,7 +52,10 @@ class Borrowing:
         """Wait for a loan. See `Registry.borrow`."""
         check_ttl(terms.ttl)
         waiter = LoanWaiter(self._view, self._client, terms, wakeup, self._listening_since)
-        reservation, requested_at = waiter.wait(lambda: self._transport.where)
+        try:
+            reservation, requested_at = waiter.wait(lambda: self._transport.where)
+        except ServiceOnLoan:
+            raise self.on_loan_error(terms.wanted, terms.url) from None
         offer = reservation.offer
         self._record(offer.name, on_loan=True, revision=reservation.revision)
         target: object = offer.service.url
@@ -67,6 +71,17 @@ class Borrowing:
             statuses = dict(zip(owners, threads.map(self._status, owners), strict=True))
         self._status_client.close()
         return [_with_status(offer.provider, statuses.get(offer.owner, {}).get(offer.name)) for offer in offers]
+
+    def on_loan_error(self, wanted: Wanted, requested: str) -> ServiceOnLoan:
+        """Return the error for a service that is on loan, with its holders. This calls the owners."""
+        providers = self.describe(self._view.providers(wanted))
+        holders = sorted({provider.holder for provider in providers if provider.holder})
+        if not holders:
+            return ServiceOnLoan(f"{requested} is on loan")
+        names = ", ".join(holders[:MAX_HOLDERS_SHOWN])
+        if len(holders) > MAX_HOLDERS_SHOWN:
+            names += f" and {len(holders) - MAX_HOLDERS_SHOWN} more"
+        return ServiceOnLoan(f"{requested} is on loan to {names}")
 
     def _status(self, owner: str) -> dict[str, object]:
         try:

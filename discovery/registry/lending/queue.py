@@ -282,7 +282,7 @@ class LoanQueue:
             except RuntimeError as exc:
                 borrower.reject(DiscoveryError(f"{device.key} cannot be lent now: {exc}"))
                 continue
-            on_loan = ServiceOnLoan(f"{device.key} is on loan")
+            on_loan = ServiceOnLoan(f"{device.key} is on loan to {borrower.label or 'another client'}")
             borrower.address = self._server.lend_alone(device.target, device.address, on_loan)
             device.holder, borrower.device, borrower.since = borrower, device, time.time()
             device.lent_at, device.revision = uptime(), device.announce(True)

@@ -20,7 +20,7 @@ from discovery.board import Board, BoardParticipant, Notices
 from discovery.board.cells import ROSTER, read_roster
 from discovery.board.reader import MONITORED_NEIGHBOURS
 from discovery.board.writer import BoardWriter
-from discovery.errors import BadAnnouncement, ServiceNotFound, ServiceTaken
+from discovery.errors import BadAnnouncement, DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry import Service
 from discovery.registry.offer import Offer
 from discovery.registry.store_transport import StoreTransport
@@ -254,15 +254,33 @@ def test_five_hundred_services_fit_and_an_oversized_sheet_is_rejected() -> None:
     transport.close()
 
 
-def test_registry_can_start_before_its_store(own_memcached: Memcached) -> None:
+def test_registry_can_start_before_its_store(own_memcached, caplog):
     own_memcached.stop()
     with Registry("shop", interfaces=LOOPBACK, store=own_memcached.url, heartbeat=BEAT) as registry:
         registry.register("Stock", url="http://192.0.2.1")
         with pytest.raises(ServiceNotFound, match=r"memcached://.*unreachable"):
             registry.find("Billing", timeout=0)
+        with pytest.raises(DiscoveryError, match="memcached://"):
+            registry.announced_on()
+        until(lambda: "suspended" in caplog.text)
         own_memcached.start()
         with Registry(interfaces=LOOPBACK, store=own_memcached.url) as other:
             assert other.find("Stock", timeout=DEADLINE) == "http://192.0.2.1"
+
+
+@pytest.mark.parametrize(
+    ("url", "advertise", "warns"),
+    [
+        ("http://0.0.0.0:8000", "192.0.2.7", True),
+        ("http://localhost:1", "192.0.2.7", True),  # nothing listens there, so no probe leaves this host
+        ("http://192.0.2.7:8001", "192.0.2.7", False),
+        ("http://0.0.0.0:8000", "127.0.0.1", False),
+    ],
+)
+def test_local_url_behind_nat_is_reported(caplog, url, advertise, warns):
+    with Registry("shop", interfaces=LOOPBACK, store=MemoryRegister(), advertise=advertise) as registry:
+        registry.register("Billing", url=url)
+    assert ("published" in caplog.text) == warns
 
 
 def test_registries_in_one_process_share_a_board(own_memcached: Memcached) -> None:

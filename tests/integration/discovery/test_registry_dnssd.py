@@ -3,6 +3,7 @@
 import json
 import os
 import queue
+import socket
 
 import pytest
 from zeroconf import ServiceBrowser, ServiceInfo, ServiceStateChange, Zeroconf
@@ -75,6 +76,18 @@ def test_url_service_is_published_until_withdrawn(zeroconf, registry, url, addre
     assert (info.parsed_addresses(), info.port, info.decoded_properties) == ([address], port, {"path": "/wiki"})
     end(registry)
     assert changes.get(timeout=DEADLINE) == (ServiceStateChange.Removed, name)
+
+
+def test_name_does_not_depend_on_the_process_and_a_second_provider_gets_another(registry):
+    def names():
+        return {service.port: service.name for service in registry.browse("_http._tcp") if name in service.name}
+
+    name = f"Wiki{os.urandom(4).hex()}"
+    registry.register(name, url="http://localhost:8080", service_type="_http._tcp", shared=True)
+    assert until(names) == {8080: f"{name} on {socket.gethostname().partition('.')[0][:24]}"}
+    with Registry(registry.app, interfaces=["127.0.0.1"]) as second:
+        second.register(name, url="http://localhost:8081", service_type="_http._tcp", shared=True)
+        until(lambda: len(set(names().values())) == 2)
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,8 @@ LOOPBACK, URL = "127.0.0.1", "http://192.0.2.1"
 class Site(BaseHTTPRequestHandler):
     def do_GET(self):
         path, _, query = self.path.partition("?")
+        if query == "hints":
+            self.wfile.write(2 * b"HTTP/1.1 103 Early Hints\r\nLink: </style.css>; rel=preload\r\n\r\n")
         if path == "/slow":
             threading.Event().wait(2 * STARTUP_POLL_SECONDS)
         status, headers = {
@@ -75,6 +77,8 @@ def reason(registry, name="Api"):
         ("/zwölf uhr", ""),
         ("/truncated", "IncompleteRead"),
         ("/slow", ""),
+        ("/up?hints", ""),
+        ("/down?hints", "HTTP 503"),
     ],
 )
 def test_http_check_is_an_ordinary_request_without_a_proxy(registry, monkeypatch, path, expected):

@@ -1,9 +1,12 @@
 """`politics register`."""
 
 import json
+import secrets
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import httpx
@@ -82,6 +85,54 @@ def test_gunicorn_scales_reloads_and_stops_without_breaking_a_request(ring, clie
         (tmp_path / "finish").touch()
         assert response.result().text == "0"
         assert p.result()[0] == 0
+
+
+def test_stop_delay_lets_gunicorn_answer_its_backlog(ring, client, tmp_path):
+    (tmp_path / "site_app.py").write_text(SITE)
+    port = free_port()
+    register = [POLITICS, "register", API, *ring, "--url", f"http://{LOOPBACK}:{port}", "--stop-delay", "1h"]
+    server = [sys.executable, "-m", "gunicorn", "--bind", f"{LOOPBACK}:{port}", "--chdir", tmp_path, "site_app:app"]
+    with running(*register, "--", *server, env={"HOME": str(tmp_path)}) as process, ExitStack() as stack:
+
+        def send(path):
+            connection = stack.enter_context(closing(HTTPConnection(LOOPBACK, port, timeout=DEADLINE)))
+            connection.request("GET", path)
+            return connection
+
+        process.line("Listening at")
+        client.lookup(API, timeout=DEADLINE)
+        connections = [send("/slow")]
+        until((tmp_path / "started").exists)
+        connections += [send("/") for _ in range(20)]  # the only worker is busy, so these wait in the backlog
+        process.popen.terminate()
+        until(lambda: not client.providers(API))
+        (tmp_path / "finish").touch()
+        assert [connection.getresponse().read() for connection in connections] == 21 * [b"0"]
+        assert process.stop() == 0  # a second SIGTERM ends the delay
+
+
+def test_server_is_signalled_after_the_stop_delay(ring):
+    server = ["sh", "-c", "echo started; exec sleep 600"]
+    words = ["register", API, *ring, "--url", "http://192.0.2.1", "--stop-delay", "0.2s", "--", *server]
+    with running(POLITICS, *words) as process:
+        process.line("started")
+        assert process.stop() == 128 + signal.SIGTERM
+
+
+@pytest.mark.parametrize("option", ["--store", "--ring"])
+def test_it_does_not_claim_to_be_registered_during_an_outage(option):
+    place = {"--store": f"redis://{LOOPBACK}:1", "--ring": f"{LOOPBACK}:1"}[option]
+    with running(POLITICS, "register", API, option, place, "--url", "http://192.0.2.1", "--", "true") as process:
+        process.result()
+    assert any(place in line and "cannot find" in line for line in process.lines)
+    assert not any("registered" in line for line in process.lines)
+
+
+def test_it_says_that_the_store_variable_is_not_used():
+    words = ["register", f"distributed://{secrets.token_hex(4)}/Api", "--url", "http://192.0.2.1"]
+    with running(POLITICS, *words, env={"POLITICS_STORE": "memory://"}) as process:
+        process.line("mDNS")
+        process.line("--store")
 
 
 def test_without_a_command_it_holds_the_name_until_sigterm(ring, client):

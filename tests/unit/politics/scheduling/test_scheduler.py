@@ -298,7 +298,7 @@ def test_job_ending_during_an_outage_does_not_reset_the_backoff(caplog: pytest.L
 def test_clock_set_back_is_logged_for_each_job(
     shop: Scheduler, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(LogThrottle, "every", 0.1)
+    monkeypatch.setitem(LogThrottle.__init__.__kwdefaults__, "every", 0.1)
     ran, back = threading.Event(), threading.Event()
     shop.every(0.1, name="bill")(lambda _term: ran.set())
 
