@@ -39,6 +39,7 @@ from election.rules import (
 from election.runtime.forks import fork_detector
 from election.runtime.lazy_imports import lazy_getattr
 from election.term import RESIGN_REQUESTED, LeaseTerm, Note, metadata_at
+from election.witness import confirm_no_loss
 
 log = logging.getLogger("election")
 
@@ -163,25 +164,34 @@ class Candidate:
     def _attempt(self, plan: Plan, *, polled: bool) -> LeaseTerm | None:
         """Implement `attempt`. If `polled`, the record has probably not changed, so check its version first."""
         self._reset_if_forked()
-        resigned_record, self._resigned_record = self._resigned_record, None
-        if resigned_record and self._clock.now() - resigned_record[2] > self.policy.poll:
-            resigned_record = None  # other candidates have polled since, so the lease is probably taken
-        if resigned_record:
-            self.view = self.view.see(*resigned_record)
-        else:
+        skipped_read = self._recall_resignation()
+        if not skipped_read:
             self._poll(polled=polled)
         if self.view.record and self._cell.restore_orders(self.view.record, self.view.version):
             self._poll(polled=False)
+        return self._follow_rules(plan, skipped_read=skipped_read)
+
+    def _recall_resignation(self) -> bool:
+        """Update the view with the record that this candidate has just opened. Return False if there is none."""
+        resigned_record, self._resigned_record = self._resigned_record, None
+        if resigned_record is None:
+            return False
+        if self._clock.now() - resigned_record[2] > self.policy.poll:
+            return False  # other candidates have polled since, so the lease is probably taken
+        self.view = self.view.see(*resigned_record)
+        return True
+
+    def _follow_rules(self, plan: Plan, *, skipped_read: bool) -> LeaseTerm | None:
+        """Carry out the steps that `next_step` decides on, until this candidate leads or has to wait."""
         note = plan(self.view)
         remembers: bool | None = None
         while note is not None:
             match next_step(self.view, self.id, self.policy, self._clock.now(), wall_ms(), remembers):
                 case Wait(until):
-                    if self.view.record and self.view.record.state is State.VACANT:
-                        self._log_wait(until, forgotten=self.view.record.forgotten)
+                    self._log_wait(until)
                     return None
-                case Ask(seconds):
-                    remembers = self._register.remembers(seconds) or self._register.started_clean()
+                case Ask() as question:
+                    remembers = self._ask(question)
                 case PostVacancy(fence):
                     if not self._post_vacancy(fence):
                         return None
@@ -189,25 +199,47 @@ class Candidate:
                         note = plan(self.view)
                 case Take(fence):
                     self._check_fence_limit(fence)
+                    if self.view.is_vacant and not remembers:
+                        self._leave_witness()
                     term = self._take(fence, note)
-                    return self._attempt(plan, polled=False) if resigned_record and not term else term
+                    return self._attempt(plan, polled=False) if skipped_read and not term else term
                 case Adopt(sent):
                     assert self.view.record is not None
                     return self._start_term(Lease(self.view.record, self.view.version, sent, self.policy), note)
         return None
 
-    def _log_wait(self, until: float, *, forgotten: bool) -> None:
-        """Log why a lease without a leader cannot be taken yet. Concurrent waits on one store share a line."""
+    def _ask(self, question: Ask) -> bool:
+        """Return the store's response to `question`.
+
+        Only locks consult the witness. A worker infers from having waited that an iteration may have been lost.
+        """
+        if question.witness_only:
+            return False
+        return self._register.remembers(question.seconds) or self._register.started_clean()
+
+    def _leave_witness(self) -> None:
+        """Spare the locks of later processes the wait that this candidate has just completed."""
+        with contextlib.suppress(StoreUnavailable):
+            confirm_no_loss(self._register, self.policy.distrusted(self.policy.ttl), self.policy.drift)
+
+    def _vacancy_reason(self) -> str:
+        """Return why the vacant record has to be waited out, as a clause for the log."""
+        if self.view.record and self.view.record.forgotten:
+            return "its record was replaced, or predates a restart, failover or restore of the store"
+        return self._register.loss_reason()
+
+    def _log_wait(self, until: float) -> None:
+        """If the lease has no leader, log why it cannot be taken yet. Concurrent waits on one store share a line."""
+        if not self.view.is_vacant:
+            return
         now, store = self._clock.now(), id(self._register)
         if store not in _wait_logged_until:
             weakref.finalize(self._register, _wait_logged_until.pop, store, None).atexit = False
         elif now < _wait_logged_until[store]:
             return
         _wait_logged_until[store] = until + 1
-        outdated = "its record was replaced, or predates a restart, failover or restore of the store"
-        reason = outdated if forgotten else self._register.loss_reason()
         text = "%s: waiting up to %d s for any previous leader's lease to expire, because %s"
-        log.info(text, self.name, math.ceil(until - now), reason)
+        log.info(text, self.name, math.ceil(until - now), self._vacancy_reason())
 
     def _poll(self, *, polled: bool) -> None:
         try:

@@ -181,6 +181,21 @@ def decode_cell(register: Register, name: str, cell: Cell) -> Record:
     return decode(name, cell.data).found_in(register.generation(cell.version))
 
 
+def decode_for_report(register: Register, name: str, cell: Cell) -> Record:
+    """Like `decode_cell`, but a record that names the current generation by its alias does not count as restored.
+
+    So an operator sees the leader of workers whose URL differs in `replicas=`. A candidate must not use this.
+
+    Raises:
+        StoreUnavailable, BadRecord: as for `read_record`.
+    """
+    stored = decode(name, cell.data)
+    found = stored.found_in(register.generation(cell.version))
+    if found.foreign and stored.store and stored.store == with_default_methods(register).generation_alias():
+        return stored
+    return found
+
+
 def forget(register: Register, name: str, *, newer: bool = False, clock: Clock | None = None) -> Record | None:
     """Replace an unreadable record with a vacant one. Return the new record, or None if there was nothing to replace.
 
@@ -252,7 +267,9 @@ def look(register: Register, name: str) -> Record | None:
         StoreUnavailable: the store is unreachable.
         BadRecord: the store holds something other than a lease under this name.
     """
-    return read_record(with_default_methods(register.shard(check_name(name))), name)[0]
+    shard = with_default_methods(register.shard(check_name(name)))
+    cell = shard.read(name)
+    return decode_for_report(shard, name, cell) if cell else None
 
 
 def ask_to_resign(register: Register, name: str, *, clock: Clock | None = None) -> Record | None:
@@ -291,12 +308,13 @@ def _rewrite(
 
     def attempt() -> tuple[bool, Record | None]:
         cell = shard.read(name)
-        record = decode(name, cell.data) if cell else None
-        changed = change(record.found_in(shard.generation(cell.version))) if cell and record else None
-        if cell is None or record is None or changed is None:
+        if cell is None:
+            return True, None
+        changed = change(decode_for_report(shard, name, cell))
+        if changed is None:
             return True, None
         try:
-            data = replace(record, asked=changed.asked, orders=changed.orders).encode()
+            data = replace(decode(name, cell.data), asked=changed.asked, orders=changed.orders).encode()
         except BadPolicy as exc:
             raise BadRecord(f"Cannot rewrite the record of lease {name!r}: {exc}") from exc
         return shard.swap(name, data, cell.version) is not None, changed

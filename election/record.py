@@ -93,6 +93,8 @@ class Record:
     no generations or the cell was empty."""
     foreign: bool = False
     """Whether the record was restored from another store generation. Set by `found_in` and never stored."""
+    was_open: bool = field(default=False, compare=False)
+    """Whether this foreign record was open in the generation that it names. Set by `found_in` and never stored."""
 
     def found_in(self, generation: str) -> Record:
         """Return this record if it belongs to the store's current `generation`, otherwise a vacant copy.
@@ -103,7 +105,10 @@ class Record:
         and vacant records with no generation are safe as they are, because they never free a lease immediately.
         """
         native = self.store == generation or (not self.store and self.state is not State.OPEN)
-        return self if native else replace(self, state=State.VACANT, forgotten=True, foreign=True)
+        if native:
+            return self
+        was_open = self.state is State.OPEN and bool(self.store)
+        return replace(self, state=State.VACANT, forgotten=True, foreign=True, was_open=was_open)
 
     @property
     def key(self) -> tuple[str, int, int]:

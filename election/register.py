@@ -221,6 +221,21 @@ class FullRegister(Register, Protocol):
         """
         return False
 
+    def loss_fingerprint(self) -> tuple[str, float] | None:
+        """Return the store's fingerprint in hex, and the least seconds for which this process has seen it unchanged.
+
+        It must change with every data loss and new generation, and never return, not even with a restored backup. It is
+        "" while losses cannot be detected. By default a store has none: this returns None and does no I/O.
+        """
+        return None
+
+    def generation_alias(self) -> str:
+        """Return what clients with other URL options call the current generation, or "" if it has only one name.
+
+        This is for reports, and may be slightly out of date. No election may rely on it.
+        """
+        return ""
+
     def loss_reason(self) -> str:
         """Return why `remembers` last returned False, as a clause for the log. This does no I/O."""
         return "the store cannot rule out that it has lost the previous leader's record"
@@ -233,12 +248,23 @@ class FullRegister(Register, Protocol):
         return ""
 
 
+_EXTRA_METHODS = (
+    "read_many",
+    "remove",
+    "started_clean",
+    "loss_fingerprint",
+    "generation_alias",
+    "loss_reason",
+    "missing_permissions",
+)
+
+
 def with_default_methods(register: Register) -> FullRegister:
     """Add any missing default methods to the class of `register`, warning if it should subclass `Register`."""
     cls, inherited = type(register), ("version", "versions", "swap_many", "generation", "watch")
     if not all(hasattr(register, name) for name in inherited):
         warnings.warn(f"{cls.__name__} must subclass election.Register", DeprecationWarning, stacklevel=3)
-    for name in (*inherited, "read_many", "remove", "started_clean", "loss_reason", "missing_permissions"):
+    for name in (*inherited, *_EXTRA_METHODS):
         if not hasattr(register, name):
             setattr(cls, name, getattr(FullRegister, name))
     return cast(FullRegister, register)

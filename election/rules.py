@@ -55,6 +55,11 @@ class View:
         return View(record, version, self.since, self.fence, self.ttl, attempt, self.generation, self.marked_until)
 
     @property
+    def is_vacant(self) -> bool:
+        """Whether the record is vacant, so that it does not say whether there is a leader."""
+        return self.record is not None and self.record.state is State.VACANT
+
+    @property
     def needs_mark_check(self) -> bool:
         """Whether a mark could free this record and has not yet. It counts only in the record's own generation."""
         held = self.record is not None and (self.record.state, self.record.store) == (State.HELD, self.generation)
@@ -100,6 +105,8 @@ class Ask:
     """
 
     seconds: float
+    witness_only: bool = False
+    """Whether only a witness may answer, because the record is from another generation (rule 12)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,13 +186,16 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
     free_at = view.free_at(policy)
     # `remembers` only rules out lost records. A forgotten record was overwritten or restored from another generation,
     # so its holder may still be active whatever the store responds.
-    vacant = record.state is State.VACANT and not record.forgotten
-    if now >= free_at or (vacant and remembers):
+    lost = record.state is State.VACANT and not record.forgotten
+    # The exception is a record that its holder had opened. Never extend that to a held one, however old it looks: two
+    # clients may name the same live data by different generations.
+    may_skip_wait = lost or record.was_open
+    if now >= free_at or (may_skip_wait and remembers):
         # Always include the wall clock: this record may have been rewritten late, after the store lost the record of
         # a later leader that this candidate never observed.
         return Take(fence=max(view.fence + 1, record.fence + 1, wall_ms))
-    if vacant and remembers is None:
-        return Ask(seconds=policy.distrusted(max(policy.ttl, view.ttl)))
+    if may_skip_wait and remembers is None:
+        return Ask(seconds=policy.distrusted(max(policy.ttl, view.ttl)), witness_only=record.foreign)
     return Wait(until=free_at)
 
 

@@ -28,8 +28,9 @@ from election.locks.rules import (
     with_me,
 )
 from election.record import Record, State
-from election.rules import View
+from election.rules import Ask, View
 from election.term import LeaseTerm, Note, metadata_at
+from election.witness import confirm_no_loss
 
 
 def writer_lease_name(name: str) -> str:
@@ -51,6 +52,19 @@ class LockCandidate(Candidate):
     """A candidate for an exclusive lock."""
 
     term_type = LockTerm
+
+    def _ask(self, question: Ask) -> bool:
+        """Accept the witness, if the store has one, so that a new process need not wait."""
+        confirmed = confirm_no_loss(self._register, question.seconds, self.policy.drift)
+        return super()._ask(question) if confirmed is None else confirmed
+
+    def doubt(self) -> str:
+        """Return why the lease is neither known to be held nor free yet, as a clause for the log, or ""."""
+        if self.view.is_vacant:
+            return self._vacancy_reason()
+        if self.view.record and self.view.record.state is State.HELD:
+            return f"the holder of {self.name}, {self.view.record}, may be dead"
+        return ""
 
     def waits_for_sharers(self) -> bool:
         """Return whether the lease was held by sharers at the last poll."""

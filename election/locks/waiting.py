@@ -58,6 +58,11 @@ class WaitStrategy:
         elif self._throttle.due("outage"):
             log.warning("%s: waiting for the store: %s", name, error)
 
+    def report_overrun(self, ttl: float, reason: str) -> None:
+        """Log why the wait continues although its timeout has passed. Called before each such pause."""
+        # The lock's name is left out, because a new store affects every name alike.
+        warn_once(log, "A lock is waiting beyond its timeout, for up to %g s in all, because %s", ttl, reason)
+
 
 class Acquisition:
     """One attempt to acquire a lock, with a candidate for each of its leases.
@@ -104,7 +109,7 @@ class Acquisition:
         """The first view of each lease in this acquisition."""
         self._watches: dict[str, Hints | None] = {}
         self._started_terms: list[LeaseTerm] = []
-        self._turn_candidate: Candidate | None = None
+        self._turn_candidate: LockCandidate | None = None
         self._turn: LeaseTerm | None = None
         """The lease `writer_lease_name(name)`, which a writer holds while it waits for sharers."""
 
@@ -172,16 +177,27 @@ class Acquisition:
         """After `end`, raise `NotElected` unless a holder may be dead. Before it, keep new sharers out."""
         check_parent_deadlock(self._name, {candidate.name: candidate.view.record for candidate in self._candidates})
         if self._clock.now() < end:
-            if not (self._turn and self._turn.valid) and self._candidates[0].waits_for_sharers():
-                if not self._turn_candidate:
-                    register, name = self._shards[0][0], writer_lease_name(self._name)
-                    self._turn_candidate = Candidate(register, name, self._policy, renew_with=self._start_renewing)
-                self._turn = self._turn_candidate.attempt()
-        elif all(
-            seems_held(self._first_views[candidate.name], candidate.view, wall_ms()) for candidate in self._candidates
-        ):
+            self._keep_sharers_out()
+            return
+        doubtful = [candidate for candidate in self._candidates if not self._seems_held(candidate)]
+        if not doubtful:
             holders = ", ".join(candidate.holder() for candidate in self._candidates)
             raise NotElected(f"{self._name} is held by {holders}")
+        if reason := doubtful[0].doubt():
+            self._waiting.report_overrun(self._policy.ttl, reason)
+
+    def _seems_held(self, candidate: Candidate) -> bool:
+        return seems_held(self._first_views[candidate.name], candidate.view, wall_ms())
+
+    def _keep_sharers_out(self) -> None:
+        """If this writer is waiting for sharers, take the lease that stops new ones from joining."""
+        has_turn = self._turn is not None and self._turn.valid
+        if has_turn or not self._candidates[0].waits_for_sharers():
+            return
+        if not self._turn_candidate:
+            register, name = self._shards[0][0], writer_lease_name(self._name)
+            self._turn_candidate = LockCandidate(register, name, self._policy, renew_with=self._start_renewing)
+        self._turn = self._turn_candidate.attempt()
 
     def _poll(self) -> LeaseTerm | None:
         """Take the first free lease and return its term, or None if all are held.

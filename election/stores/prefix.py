@@ -75,6 +75,12 @@ class PrefixedRegister(FullRegister):
     def started_clean(self) -> bool:
         return self.store.started_clean()
 
+    def loss_fingerprint(self) -> tuple[str, float] | None:
+        return self.store.loss_fingerprint()
+
+    def generation_alias(self) -> str:
+        return self.store.generation_alias()
+
     def loss_reason(self) -> str:
         return self.store.loss_reason()
 

@@ -279,6 +279,9 @@ class InterruptibleWait(WaitStrategy):
             self._woken = True
             self._signals.put(0)
 
+    def report_overrun(self, ttl: float, reason: str) -> None:
+        """Print nothing: `report` has explained the wait, unless it must stay quiet because cron mails any output."""
+
     def pause(self, seconds: float) -> None:
         """Sleep until a signal arrives, `wake` is called or `seconds` have passed."""
         pause(self._signals, seconds)

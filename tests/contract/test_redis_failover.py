@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from election import Candidate, LeasePolicy, LeaseTerm, StoreUnavailable
+from election import Candidate, LeasePolicy, LeaseTerm, StoreUnavailable, ask_to_resign, look
+from election.record import State
 from election.register import Swap
 from election.stores import address_of, public_url
 from politics.ops.doctor.checks import check_store
@@ -104,6 +105,20 @@ def test_workers_with_and_without_the_option_exclude_each_other_on_one_master(ma
             until(outlasts_a_lease)
         with standby.campaign(timeout=SOON) as second:
             assert second.fence > first.fence
+
+
+def test_operator_reaches_the_leader_whether_or_not_their_urls_agree(master: ReplicatedRedis) -> None:
+    for name, workers_url, operators_url in (("a", master.url, master.plain_url), ("b", master.plain_url, master.url)):
+        with client(workers_url) as workers, client(operators_url) as operator:
+            with Candidate(workers, name, POLICY).campaign(timeout=SOON) as term:
+                assert look(operator, name).state is State.HELD  # type: ignore[union-attr]
+                assert ask_to_resign(operator, name)
+                assert term.lost.wait(SOON)
+            assert look(operator, name).state is State.OPEN  # type: ignore[union-attr]
+    master.client.replicaof("127.0.0.1", free_port())
+    master.client.replicaof("no", "one")
+    with client(master.plain_url) as operator:
+        assert look(operator, "a").foreign, "a real change of generation still shows"  # type: ignore[union-attr]
 
 
 def test_plain_url_works_and_warns_once(master: ReplicatedRedis, caplog: pytest.LogCaptureFixture) -> None:

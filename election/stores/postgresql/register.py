@@ -122,6 +122,15 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         ((row,),) = self._execute(f"SELECT {_GENERATION} FROM (SELECT to_regclass('politics_cells') AS tableoid) AS t")
         return self._version(row[0], None)[0]
 
+    def loss_fingerprint(self) -> tuple[str, float]:
+        """Return the generation, within which no row is lost, and for how long this process has seen it."""
+        asked_at = self._clock.now()
+        generation = self._current_generation()
+        seen, since = self._holder.get().generation_seen
+        if seen != generation:  # another thread has just seen a different one
+            return "", 0.0
+        return generation, asked_at - since
+
     def _version(self, generation: bytes | None, version: bytes | None) -> Version:
         return self._record_generation((generation or b"").decode(), version or b"")
 

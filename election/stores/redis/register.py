@@ -35,6 +35,7 @@ from election.stores.redis.server_state import (
     UnsuitableRedis,
     check_confirmed,
     count_replicas,
+    generation_alias,
     parse_state,
     required_acks,
 )
@@ -49,6 +50,8 @@ VERSION_BYTES = 16
 """Length of the hexadecimal version at the start of each value."""
 BARRIER_KEY = PREFIX + b"\tbarrier"
 """Written between a read and its `WAIT`, which only waits for the connection's own writes."""
+ALIAS_MAX_AGE_SECONDS = 1.0
+"""For how long `generation_alias` reuses its result, so that a report on many records costs one request."""
 PING_SECONDS = 1.0
 """Time without a notification after which the subscriber pings the server."""
 
@@ -90,6 +93,8 @@ class _Server:
         """The server's state, and when it was first observed."""
         self.replica_count = ReplicaCount(0, 0)
         """The number of replicas when the state was last refreshed."""
+        self._alias = ""
+        self._alias_expires = -math.inf
 
     def use(self, work: Callable[..., T], *args: Any) -> T:
         """Return `work(*args)` under the lock, connecting if needed."""
@@ -183,6 +188,21 @@ class _Server:
             return known
         self._holder.get().disconnect()
         return -math.inf
+
+    def fingerprint(self) -> tuple[str, float]:
+        """Implement `RedisRegister.loss_fingerprint`."""
+        seconds = self.remembers()
+        if seconds == -math.inf:
+            return "", 0.0
+        return self.observed[0].fingerprint, seconds
+
+    def alias(self) -> str:
+        """Implement `RedisRegister.generation_alias`."""
+        if self._clock.now() >= self._alias_expires:
+            (info,) = self._send([(b"INFO", b"all")])
+            self._alias = generation_alias(info, self._settings["db"], self._replicas)
+            self._alias_expires = self._clock.now() + ALIAS_MAX_AGE_SECONDS
+        return self._alias
 
     def ranges(self, names: Sequence[str], end: int) -> tuple[str, list[bytes]]:
         """Return the generation and the first `end` bytes of each value. Missing values are empty."""
@@ -336,6 +356,23 @@ class RedisRegister(BatchRegister):
     def remembers(self, seconds: float) -> bool:
         """Return whether this process has seen the current generation, with no data loss, for over `seconds`."""
         return self._use(_Server.remembers) > seconds
+
+    def loss_fingerprint(self) -> tuple[str, float]:
+        """Return a hash of the generation and the data-loss counters, and for how long this process has seen it."""
+        return self._use(_Server.fingerprint)
+
+    def loss_reason(self) -> str:
+        """Name a cause that will not pass by itself, if there is one."""
+        if self._server.observed[0].losses is None:
+            return (
+                "Redis hides its statistics, or CONFIG RESETSTAT (before Redis 7, any CONFIG) has run since it "
+                "started, so a lost record cannot be ruled out"
+            )
+        return super().loss_reason()
+
+    def generation_alias(self) -> str:
+        """Return the generation's name without `replicas=` if this client has that option, or else with it."""
+        return self._use(_Server.alias)
 
     def names(self, prefix: str = "") -> Iterable[str]:
         """Return all lease names, sorted."""

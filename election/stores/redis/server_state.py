@@ -29,7 +29,7 @@ class NotMaster(UnsuitableRedis):
 
 
 class RedisState(NamedTuple):
-    """A fingerprint of the server that changes whenever cells may have been lost or rolled back."""
+    """The facts about a server that change whenever cells may have been lost or rolled back."""
 
     generation: str
     replid: bytes
@@ -37,6 +37,13 @@ class RedisState(NamedTuple):
     """The data-loss counters, or None if they are missing or may have been reset."""
     syncs: tuple[bytes, ...] = ()
     """The counters of attached replicas. Empty without `replicas=`."""
+
+    @property
+    def fingerprint(self) -> str:
+        """A hash that changes with every loss and never returns, or "" if losses cannot be detected."""
+        if self.losses is None:
+            return ""
+        return hashlib.sha256(b" ".join([self.generation.encode(), *sorted(self.losses)])).hexdigest()
 
 
 class ReplicaCount(NamedTuple):
@@ -71,8 +78,19 @@ def parse_state(info: bytes, db: int, replicas: int = 0) -> RedisState:
         _check_replicas(info, fields, replicas)
     syncs = sync_counters(info) if replicas else ()
     counts = b"evicted_keys" in fields and b"# Commandstats" in info and not STATS_RESET.search(info)
-    generation = hashlib.sha256(b" ".join([run, replid, b"%d" % db, *syncs])).hexdigest()[:32]
-    return RedisState(generation, replid, tuple(LOSS_COUNTERS.findall(info)) if counts else None, syncs)
+    losses = tuple(LOSS_COUNTERS.findall(info)) if counts else None
+    return RedisState(_name_generation(fields, db, syncs), replid, losses, syncs)
+
+
+def generation_alias(info: bytes, db: int, replicas: int) -> str:
+    """Return the generation as seen by a client that declares replicas if this one does not, and the reverse."""
+    syncs = () if replicas else sync_counters(info)
+    return _name_generation(dict(FIELD.findall(info)), db, syncs)
+
+
+def _name_generation(fields: dict[bytes, bytes], db: int, syncs: tuple[bytes, ...]) -> str:
+    parts = [fields.get(b"run_id", b""), fields.get(b"master_replid", b""), b"%d" % db, *syncs]
+    return hashlib.sha256(b" ".join(parts)).hexdigest()[:32]
 
 
 def _check_replicas(info: bytes, fields: dict[bytes, bytes], declared: int) -> None:

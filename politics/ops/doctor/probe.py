@@ -16,8 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from discovery.remote.address import Address
-from election import Register, StoreUnavailable
-from election.cell import read_record
+from election import Register, StoreUnavailable, look
 from election.clock import CLOCK_NAME, SystemClock
 from election.errors import BadRecord
 from election.record import State, is_usable
@@ -90,7 +89,7 @@ def read_held_leases(register: Register, peers: Sequence[Peer]) -> list[TimedRea
         for group in held:
             started = time.time()
             with contextlib.suppress(BadRecord):
-                record = read_record(register.shard(group), group)[0]
+                record = look(register, group)
                 if record and record.state is State.HELD:
                     found.append(TimedRead(group, record, started, time.time()))
             if len(found) == MAX_COMPARED:

@@ -34,8 +34,9 @@ from election import (
 )
 from election.clock import SystemClock
 from election.locks.waiting import WaitStrategy
-from election.record import State
+from election.record import Record, State
 from election.renewer import LeaseRenewer
+from election.runtime.loggers import warn_once
 from election.testing import FaultyStore
 from tests.contract.test_register import in_fork
 from tests.support.waiting import DEADLINE, until
@@ -555,6 +556,21 @@ def test_outage_is_retried_with_backoff_and_logged_once(caplog: pytest.LogCaptur
     assert [record.getMessage() for record in caplog.records if "waiting for the store" in record.getMessage()] == [
         "x: waiting for the store: the link to the store is cut"
     ]
+
+
+@pytest.mark.parametrize(("cause", "keyword"), [("new store", "lost"), ("dead holder", "may be dead")])
+def test_overrun_timeout_is_explained_once(caplog: pytest.LogCaptureFixture, cause: str, keyword: str) -> None:
+    warn_once.cache_clear()
+    store = FaultyStore(SystemClock())
+    if cause == "new store":
+        store.flush()
+    else:
+        abandoned = Record(fence=1, holder="dead", seq=1, ttl_ms=60_000, state=State.HELD)
+        store.link().swap("x", abandoned.encode(), None)
+    with pytest.raises(SystemExit):
+        Lock("x", store=store.link(), ttl=60).wait_for(0, waiting=Steps(lambda: None, lambda: None, sys.exit))
+    (explanation,) = [message for message in caplog.messages if "beyond its timeout" in message]
+    assert keyword in explanation
 
 
 def test_dead_holders_permit_is_recovered_while_others_are_free(store: str) -> None:

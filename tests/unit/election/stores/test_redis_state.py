@@ -8,6 +8,7 @@ from election.stores.redis.server_state import (
     UnsuitableRedis,
     check_confirmed,
     count_replicas,
+    generation_alias,
     parse_state,
 )
 from politics.ops.doctor.findings import Level
@@ -85,6 +86,18 @@ def test_generation_changes_with_whatever_may_roll_cells_back() -> None:
     changes = [{}, {"run_id": "restarted"}, {"master_replid": "promoted"}, {"sync_full": 3}, {"sync_partial_ok": 1}]
     assert len({parse_state(info(**change), 0, replicas=2).generation for change in changes}) == len(changes)
     assert parse_state(info(sync_full=3), 0) == parse_state(info(), 0), "without replicas=, they are not tracked"
+
+
+def test_alias_is_the_generation_of_a_client_with_the_other_url() -> None:
+    assert generation_alias(info(), 0, replicas=0) == parse_state(info(), 0, replicas=2).generation
+    assert generation_alias(info(), 0, replicas=2) == parse_state(info(), 0, replicas=0).generation
+
+
+def test_fingerprint_changes_with_every_loss_and_is_empty_if_losses_are_hidden() -> None:
+    changes = [{}, {"run_id": "restarted"}, {"evicted_keys": 1}, {"cmdstat_flushdb": "calls=1"}]
+    assert len({parse_state(info(**change), 0).fingerprint for change in changes}) == len(changes)
+    for hidden in ({"evicted_keys": None}, {"cmdstat_config|resetstat": "calls=1"}):
+        assert parse_state(info(**hidden), 0).fingerprint == ""
 
 
 def test_request_is_confirmed_by_a_majority_that_no_replica_has_joined() -> None:
