@@ -153,17 +153,19 @@ class BeatAgenda:
     def _call_is_due(self, entry: Any, position: Position, sent: int) -> Any:
         zone = self._scheduler.app.timezone
         if is_row(entry):
-            entry.last_run_at = self._last_run_of_row(entry, position)
+            entry.last_run_at = self._last_run_of_row(entry, position, sent)
         else:
             entry.last_run_at = self._last_run(entry.schedule, position.since, sent, zone)
         with clock_at(entry, to_datetime(position.at, zone)):
             return self._scheduler.is_due(entry)
 
-    def _last_run_of_row(self, entry: Any, position: Position) -> datetime:
+    def _last_run_of_row(self, entry: Any, position: Position, sent: int) -> datetime:
         """Return a row's last run, including runs that an older release has sent without saving them."""
         last = saved_run(entry)
         if to_instant(last) < position.saved and position.may_be_unsaved(to_instant(first_unsaved_tick(entry))):
-            return self._last_run(entry.schedule, to_instant(last), position.saved, self._scheduler.app.timezone)
+            # That release went by the position alone. It may have stopped in the middle of its last batch.
+            until = min(sent, position.saved)
+            return self._last_run(entry.schedule, position.since, until, self._scheduler.app.timezone)
         return last
 
 

@@ -59,8 +59,8 @@ class Position:
         if not since <= begun <= at:
             return None
         saved = note.get("saved_us")
-        if type(saved) is not int or not 0 <= saved <= begun:
-            saved = begun  # version 0.4.0 or earlier wrote this record
+        if type(saved) is not int or not 0 <= saved <= at:
+            saved = at  # version 0.4.0 or earlier wrote this record
         return cls(since, begun, at, entry, saved)
 
     def note(self) -> Mapping[str, Any]:

@@ -21,7 +21,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from politics.integrations.beat_agenda import BeatAgenda, to_instant
-from politics.integrations.beat_record import Position
+from politics.integrations.beat_record import Position, digest_of
 from politics.integrations.celery import LeaderScheduler, last_run
 
 START = datetime(2026, 3, 15, 23, 45, 20, tzinfo=UTC)
@@ -122,9 +122,12 @@ def take_over_from_old_release(scheduler: Any) -> dict[str, str]:
         app.conf.result_expires = None
         agenda = BeatAgenda(scheduler(app), last_run, 60.0)
         now = to_instant(START)
-        agenda.learn(Position.read({"since_us": 0, "begun_us": now, "at_us": now, "entry": ""}))
+        tick = to_instant(START.replace(second=0))
+        last_sent = max(map(digest_of, ["sent but not saved", "overdue"]))  # its last batch is complete
+        note = {"since_us": 0, "begun_us": tick - 1, "at_us": tick, "entry": last_sent}
+        agenda.learn(Position.read(note))
         ticks = {}
-        while not isinstance(entry := agenda.next(now + 1), float):
+        while not isinstance(entry := agenda.next(now), float):
             ticks[entry.name] = agenda.tick_of(entry).isoformat()
             agenda.sent()
     return ticks
