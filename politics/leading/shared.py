@@ -89,6 +89,7 @@ class Shared(Generic[T]):
         self._log_throttle = LogThrottle(log, SystemClock())
         self._last_served: tuple[int, Any] = 0, None  # the fencing token and object of this process's last term
         self._fences: list[int] = []  # the last two leaders' tokens, cleared when the record is lost
+        self._was_served = False  # whether this process has known of a server
 
     def process(self) -> None:
         """Serve the object whenever this process is elected, without using it, until SIGTERM or SIGINT.
@@ -155,6 +156,7 @@ class Shared(Generic[T]):
         return self._leader_loop.streak.around({}) if self._factory else None
 
     def _follow(self, address: str, fence: int) -> None:
+        self._was_served = True
         try:
             self._calls.follow(ServerLocation(Address.parse(address), fence))
         except BadAddress as exc:
@@ -186,6 +188,8 @@ class Shared(Generic[T]):
         assert self._factory
         fence, target = self._last_served
         if [fence] != [seen for seen in self._fences if seen != term.fence][-1:]:
+            if self._was_served:
+                log.warning("%s: serving a new object; what the last server kept only in memory is lost", self._name)
             target = self._factory()
             if target is None:
                 raise SystemExit(f"{self._name}: server() returned None. It must return the object to share")

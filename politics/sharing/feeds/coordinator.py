@@ -385,6 +385,8 @@ class FeedCoordinator(Coordinator):
                 if number in found:
                     self._failure_store.save(replace(history, state=AttemptState.REQUEUED))
                 else:
+                    message = "%s: cannot find failed item %d in the changed source; it may never be retried: %s"
+                    log.warning(message, self.lease_term.name, number, history.error)
                     self._failure_store.clear(number)
         with self._lock:
             for number in found.keys() & failed_items.keys():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import inspect
 import itertools
+import logging
 import os
 import threading
 import zlib
@@ -14,10 +15,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from discovery.errors import CannotTravel
+from election.runtime.loggers import warn_once
 from politics.sharing.feeds.attempts import describe_error
 from politics.sharing.feeds.position import CheckedPosition
 from politics.sharing.feeds.sources import Source, SourceChanged, SourceItems, first_item
 from politics.sharing.progress import WINDOW_ITEMS
+
+log = logging.getLogger("politics")
 
 REPLAY_ITEMS = 2 * WINDOW_ITEMS
 """How many recent items of a one-shot iterator are kept for replay."""
@@ -104,6 +108,12 @@ def _shift_of_unfinished(landmarks: Landmarks, scan: Scan) -> int:
     if start_shift is None:
         start_shift = scan.shift(landmarks.done + 1)
     end_shift = scan.shift(landmarks.read)
+
+    if start_shift is not None and start_shift > 0:
+        message = (
+            "a feed's source has %d new item(s) among its first %d, which count as done; add items only at the end"
+        )
+        warn_once(log, message, start_shift, landmarks.done + start_shift)
 
     nothing_recognized = start_shift is None and end_shift is None
     if nothing_recognized and scan.length < landmarks.read:

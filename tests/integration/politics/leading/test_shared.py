@@ -225,7 +225,9 @@ def test_graceful_handover_loses_no_call(old_store: str) -> None:
             raise Left
 
 
-def test_object_is_kept_unless_another_process_served_in_between(old_store: str) -> None:
+def test_object_is_kept_unless_another_process_served_in_between(
+    old_store: str, caplog: pytest.LogCaptureFixture
+) -> None:
     group, made = Group(old_store), list[Counter]()
 
     def make() -> Counter:
@@ -236,6 +238,7 @@ def test_object_is_kept_unless_another_process_served_in_between(old_store: str)
         assert counter.next() == 1
         group.hand_over()
         assert counter.next() == 2
+        assert "new object" not in caplog.text
         with contextlib.suppress(Left), group.share("second", Counter):
             while group.elected[-1] == "first":
                 group.hand_over()
@@ -243,6 +246,7 @@ def test_object_is_kept_unless_another_process_served_in_between(old_store: str)
             raise Left
         assert counter.next() == 1
     assert len(made) == 2
+    assert "new object" in caplog.text
 
 
 def test_expired_server_rejects_calls_with_its_id() -> None:

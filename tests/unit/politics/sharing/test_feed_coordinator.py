@@ -396,3 +396,14 @@ def test_items_held_in_a_dead_feeders_process_are_reassigned_first() -> None:
     assert table.progress().free == ()
     table.expire(TIMEOUT)
     assert table.crashes == [(0, ""), (5, "")]
+
+
+def test_failed_item_that_has_left_the_source_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+    source = as_source(range(6))
+    first = source.start
+    newest = [each[1] for each in source.begin(first) if each][-1]
+    FailureStore(open_register("memory://left"), "numbers").save(ItemAttempts(0, first, attempts=2, error="no stamps"))
+    state = FeedState(Progress(0, 5, 0b01110, free=(0, 4)), first, newest=newest)
+    with coordinator(lambda: [4, 5], state=state, store="memory://left") as feeder:
+        assert feeder.exchange("a", [], 1)
+    assert "no stamps" in caplog.text

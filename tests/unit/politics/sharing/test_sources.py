@@ -236,6 +236,13 @@ def test_wrong_order_is_rejected_for_every_type_of_key(kind: str, order: str) ->
         items(ranked_rows(kind, order))
 
 
+def test_items_inserted_among_the_finished_ones_are_reported(caplog: pytest.LogCaptureFixture) -> None:
+    positions = [found[1] for found in as_source([*"bdfhjlnp"]).begin(None) if found]
+    resumed = as_source([*"bcdfhjlnp"]).resumed(positions[4], positions[6])
+    assert [found and found[0] for found in resumed] == [*"lnp"]
+    assert "1 new item" in caplog.text
+
+
 def test_generator_replays_only_its_recent_items() -> None:
     source = as_source(iter(range(3 * REPLAY_ITEMS)))
     assert next(source.begin(2 * REPLAY_ITEMS)) == (2 * REPLAY_ITEMS, 2 * REPLAY_ITEMS + 1)
