@@ -1,5 +1,7 @@
 """The exceptions of `discovery`. Their class paths are part of the wire protocol."""
 
+from election.errors import short_message
+
 
 class DiscoveryError(Exception):
     """Base class for all exceptions of this package."""
@@ -15,6 +17,8 @@ class BadTemplate(DiscoveryError, ValueError):
 
 class BadTime(DiscoveryError, ValueError):
     """Raised when a timeout, expiry or period is not a duration, or is out of range."""
+
+    __str__ = short_message
 
 
 class RequestExpired(DiscoveryError):
@@ -35,9 +39,13 @@ class BadSharedKey(DiscoveryError, ValueError):
 class BadAccessRule(DiscoveryError, ValueError):
     """Raised when an access rule is not `allow` or `deny` followed by an address, a network or `all`."""
 
+    __str__ = short_message
+
 
 class BadAddress(DiscoveryError, ValueError):
     """Raised when a remote object address is malformed."""
+
+    __str__ = short_message
 
 
 class BadMessage(DiscoveryError):
@@ -111,6 +119,8 @@ class RingNotFound(DiscoveryError, LookupError):
 class BadAnnouncement(DiscoveryError, ValueError):
     """Raised when an announcement is invalid or too large."""
 
+    __str__ = short_message
+
 
 class MulticastUnavailable(DiscoveryError, OSError):
     """Raised when multicast is unusable on this host or on the selected interfaces."""
@@ -118,6 +128,8 @@ class MulticastUnavailable(DiscoveryError, OSError):
 
 class BadURL(DiscoveryError, ValueError):
     """Raised when a service URL or name is malformed."""
+
+    __str__ = short_message
 
 
 class ServiceNotFound(DiscoveryError, LookupError):

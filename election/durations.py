@@ -7,7 +7,7 @@ from numbers import Real
 from typing import TypeAlias, overload
 
 from election.errors import BadPolicy
-from election.validation import ErrorType, quoted
+from election.validation import ErrorType
 
 Duration: TypeAlias = float | timedelta | str
 """A number of seconds, a `timedelta`, or text such as `"300"` or `"5m"`."""
@@ -66,15 +66,15 @@ def to_seconds(
         return None
     number: object = total_seconds(value, setting, error=error)
     if isinstance(number, int) and abs(number) > sys.float_info.max:  # `float` would overflow
-        raise error(f"{setting} must be a realistic number of seconds, not {quoted(value)}")
+        raise error(f"{setting} must be a realistic number of seconds, not {value!r}")
     if isinstance(number, bool) or not isinstance(number, Real) or math.isnan(seconds := float(number)):
-        raise error(f"{setting} must be a number of seconds, a timedelta or text such as '5m', not {quoted(value)}")
+        raise error(f"{setting} must be a number of seconds, a timedelta or text such as '5m', not {value!r}")
     if not minimum <= seconds <= maximum or (positive and seconds == 0):
         lower = "more than 0" if positive and not minimum else f"at least {minimum:.10g}"
         upper = f" and at most {maximum:.10g}" if maximum < math.inf else ""
         raise error(f"{setting} must be {lower}{upper} seconds, not {seconds:.10g}")
     if seconds == math.inf and not infinite:
-        raise error(f"{setting} must be a finite number of seconds, not {quoted(value)}")
+        raise error(f"{setting} must be a finite number of seconds, not {value!r}")
     return seconds
 
 
@@ -111,7 +111,7 @@ def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> 
     except ValueError:
         seconds = math.nan
     if math.isnan(seconds) or not number.isascii() or number[-1].isspace():
-        raise error(f"{setting} must be a duration such as 90, 90s, 5m, 12h or 1d, not {quoted(text)}")
+        raise error(f"{setting} must be a duration such as 90, 90s, 5m, 12h or 1d, not {text!r}")
     return seconds
 
 

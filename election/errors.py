@@ -1,9 +1,37 @@
 """The exceptions of the `election` package."""
 
+import re
 from typing import TYPE_CHECKING
 
 from election._compat import RENAMED
 from election.runtime.lazy_imports import lazy_getattr
+
+_VALUE = r"""(?x)
+    (?<!\w) ' (?: [^'\\] | \\. )* '  # a string, and not an apostrophe
+  | (?<!\w) " (?: [^"\\] | \\. )* "
+  | \[ [^][]* \]  # a list
+  | [^\s'"[]+  # a word, up to where one of those starts
+"""
+_MAX_VALUE_CHARACTERS = 200
+"""Longer than any ordinary path or URL, which an error should show whole."""
+_KEPT_CHARACTERS = 40
+
+
+def shorten_values(message: str) -> str:
+    """Cut the middle out of each very long value in an error message, such as a file that was read into a setting."""
+
+    def shorten(match: re.Match[str]) -> str:
+        value = match[0]
+        if len(value) <= _MAX_VALUE_CHARACTERS:
+            return value
+        return f"{value[:_KEPT_CHARACTERS]}...{value[-_KEPT_CHARACTERS:]}"
+
+    return re.sub(_VALUE, shorten, message)
+
+
+def short_message(error: BaseException) -> str:
+    """The `__str__` of an error that quotes a bad value."""
+    return shorten_values(BaseException.__str__(error))
 
 
 class ElectionError(Exception):
@@ -13,9 +41,13 @@ class ElectionError(Exception):
 class BadPolicy(ElectionError, ValueError):
     """Raised when a worker or lease setting is invalid."""
 
+    __str__ = short_message
+
 
 class BadStoreURL(ElectionError, ValueError):
     """Raised when a store URL is invalid or unsupported."""
+
+    __str__ = short_message
 
 
 class BadRecord(ElectionError):

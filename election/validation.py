@@ -1,4 +1,4 @@
-"""Range checks for numeric settings, and quoting of bad values. For durations, use `election.durations.to_seconds`."""
+"""Range checks for numeric settings. For durations, use `election.durations.to_seconds`."""
 
 import math
 from collections.abc import Callable
@@ -7,17 +7,6 @@ from typing import TypeAlias, TypeGuard
 from election.errors import BadPolicy
 
 ErrorType: TypeAlias = Callable[[str], Exception]
-
-MAX_QUOTED_CHARACTERS = 100
-
-
-def quoted(value: object) -> str:
-    """Return the `repr` of a bad value for an error message, without its middle if it is longer than a line."""
-    text = " ".join(repr(value).splitlines())
-    if len(text) <= MAX_QUOTED_CHARACTERS:
-        return text
-    kept = (MAX_QUOTED_CHARACTERS - len("...")) // 2
-    return f"{text[:kept]}...{text[-kept:]}"
 
 
 def is_number(value: object) -> TypeGuard[float]:
@@ -48,4 +37,4 @@ def check_number(
     if in_range and (isinstance(value, int) or not integer):
         return
     bounds = f"of at least {minimum}" if maximum == math.inf else f"from {minimum} to {maximum}"
-    raise error(f"{setting} must be {'an integer' if integer else 'a number'} {bounds}, not {quoted(value)}")
+    raise error(f"{setting} must be {'an integer' if integer else 'a number'} {bounds}, not {value!r}")

@@ -20,9 +20,6 @@ NO_BREAK_HYPHEN = "\N{NON-BREAKING HYPHEN}"
 MAX_COLUMNS = 80
 PARSER_CHANGED = (AttributeError, LookupError, TypeError, ValueError)
 """What a change in typer's undocumented `make_parser` would raise. It only serves hints, so commands do without it."""
-QUOTED_OR_WORD = r"""(?<!\w)'(?:[^'\\]|\\.)*'|(?<!\w)"(?:[^"\\]|\\.)*"|\S+"""
-MAX_VALUE_CHARACTERS = 200
-"""Longer than any ordinary path or URL, which an error should show whole."""
 
 
 class WrappedHelp:
@@ -198,25 +195,13 @@ def _restyle_usage_error(exc: Any, ctx: Any) -> None:
         return
 
     def show(*_: object) -> None:
+        from election.errors import shorten_values
         from politics.cli.common import err, print_error
 
         print_error(shorten_values(exc.format_message().removeprefix("Invalid value: ").removesuffix(".")))
         err.print(f"Run `{(getattr(exc, 'ctx', None) or ctx).command_path} --help` for usage.")
 
     exc.show = show
-
-
-def shorten_values(message: str) -> str:
-    """Cut the middle out of each very long value in an error message. typer's own errors quote them whole."""
-
-    def shorten(match: re.Match[str]) -> str:
-        value = match[0]
-        if len(value) <= MAX_VALUE_CHARACTERS:
-            return value
-        kept = MAX_COLUMNS // 2
-        return f"{value[:kept]}...{value[-kept:]}"
-
-    return re.sub(QUOTED_OR_WORD, shorten, message)
 
 
 def _two_columns(lists: Mapping[str, list[tuple[str, str]]]) -> list[str]:

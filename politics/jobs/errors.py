@@ -1,6 +1,6 @@
 """Job errors. An unreachable database raises `StoreUnavailable` instead."""
 
-from election.errors import ElectionError
+from election.errors import ElectionError, short_message
 
 
 class BadJob(ElectionError, ValueError):
@@ -8,6 +8,8 @@ class BadJob(ElectionError, ValueError):
 
     Retrying would not help, so a job that raises this is dead-lettered immediately.
     """
+
+    __str__ = short_message
 
 
 class ObjectGone(BadJob):

@@ -8,7 +8,6 @@ import inspect
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, ParamSpec, TypeVar
 
-from election.validation import quoted
 from politics._compat.subclasses import uses_attribute
 from politics.runtime.ignored_settings import warn_ignored
 
@@ -63,7 +62,7 @@ def advise_on_keywords(keywords: Mapping[str, object], known: Collection[str]) -
     """Return what to write instead of the keyword arguments that are not `known`, or "" if there is no advice."""
     unknown = [name for name in keywords if name not in known]
     if "seconds" in known and any(name in _TIMEDELTA_UNITS for name in unknown):
-        units = ", ".join(f"{name}={quoted(keywords[name])}" for name in _TIMEDELTA_UNITS if name in keywords)
+        units = ", ".join(f"{name}={keywords[name]!r}" for name in _TIMEDELTA_UNITS if name in keywords)
         return f"Write every(timedelta({units})), or pass text such as '5m'"
     if "expression" in known and _CRON_FIELDS.intersection(unknown):
         return "Write a cron expression, as in cron('30 3 * * *') for 03:30 every day"

@@ -15,7 +15,7 @@ from typing import Any
 from election.durations import YEAR_SECONDS, Duration, to_seconds
 from election.errors import BadPolicy
 from election.record import MAX_NUMBER, Record, State
-from election.validation import check_number, quoted
+from election.validation import check_number
 from politics.runtime.error_text import causes_of
 
 MAX_CRASHES = 5
@@ -62,7 +62,7 @@ class Retry:
         if self.on is not None:
             classes = tuple(self.on) if isinstance(self.on, tuple | list | set | frozenset) else (self.on,)
             if not classes or not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
-                raise BadPolicy(f"on must be exception classes, such as (OSError, KeyError), not {quoted(self.on)}")
+                raise BadPolicy(f"on must be exception classes, such as (OSError, KeyError), not {self.on!r}")
             object.__setattr__(self, "on", classes)
 
     def __repr__(self) -> str:

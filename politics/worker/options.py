@@ -7,7 +7,7 @@ from typing import Any, TypedDict
 from election import BadPolicy, Register
 from election.durations import Duration, total_seconds
 from election.events import OnEvent
-from election.validation import check_number, quoted
+from election.validation import check_number
 from politics._compat.subclasses import SCHEDULE_OPTIONS as SCHEDULE_OPTIONS
 from politics._compat.subclasses import shadowed_settings
 from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
@@ -103,11 +103,11 @@ def _is_set_by_subclass(worker: object, name: str, defaults: type) -> bool:
 def check_policies(on_failover: str, on_error: str | Retry, unit: str) -> None:
     """Raise `BadPolicy` if these settings are invalid or conflict. `unit` is "iteration" or "tick"."""
     if on_failover not in ("rerun", "skip"):
-        raise BadPolicy(f"on_failover must be 'rerun' or 'skip', not {quoted(on_failover)}")
+        raise BadPolicy(f"on_failover must be 'rerun' or 'skip', not {on_failover!r}")
     if on_error is Retry:  # type: ignore[comparison-overlap]
         raise BadPolicy("on_error must be an instance of Retry. Add brackets, as in on_error=Retry()")
     if not isinstance(on_error, Retry) and on_error not in ("done", "retry"):
-        raise BadPolicy(f"on_error must be 'done' or 'retry', not {quoted(on_error)}. For a limit, use Retry(...)")
+        raise BadPolicy(f"on_error must be 'done' or 'retry', not {on_error!r}. For a limit, use Retry(...)")
     if on_error != "done" and on_failover == "skip":
         raise BadPolicy(f"on_error={on_error!r} reruns {unit}s, which on_failover='skip' forbids. Change one of them")
 
@@ -115,7 +115,7 @@ def check_policies(on_failover: str, on_error: str | Retry, unit: str) -> None:
 def check_handover_options(finish_on_stop: object, leader_priority: Any) -> None:
     """Raise `BadPolicy` if one of these settings is invalid."""
     if not isinstance(finish_on_stop, bool):
-        raise BadPolicy(f"finish_on_stop must be True or False, not {quoted(finish_on_stop)}")
+        raise BadPolicy(f"finish_on_stop must be True or False, not {finish_on_stop!r}")
     check_number(leader_priority, "leader_priority", maximum=MAX_PRIORITY, integer=True)
 
 
@@ -138,7 +138,7 @@ def read_schedule(worker: Any, defaults: Any, schedule: object, **options: Any) 
         fix = "Use a string such as '0 3 * * *', or a list of them"
         if isinstance(schedule, timedelta | int | float):
             fix = "Use iteration_length for an interval"
-        raise BadPolicy(f"schedule {quoted(schedule)} is not a cron expression. {fix}")
+        raise BadPolicy(f"schedule {schedule!r} is not a cron expression. {fix}")
     if "iteration_length" in vars(worker) or worker.iteration_length != defaults.iteration_length:
         raise BadPolicy(
             f"{owner} has both schedule={schedule!r} and iteration_length={worker.iteration_length!r}. Choose one"

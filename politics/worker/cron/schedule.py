@@ -17,7 +17,6 @@ from cronsim import CronSim, CronSimError
 
 from election.durations import Duration, total_seconds
 from election.errors import BadPolicy
-from election.validation import quoted
 from politics.worker.cron.pitfalls import find_pitfalls, find_zone_pitfalls
 
 Zone: TypeAlias = str | tzinfo
@@ -101,7 +100,7 @@ class Cron:
         except CronSimError as exc:
             if schedule := _before_command(self._fields):  # the command is not quoted: it may contain a password
                 raise BadPolicy(f"schedule {schedule!r} is followed by a command, as in a crontab. Remove it") from exc
-            raise BadPolicy(f"schedule {quoted(expression)} {_describe_error(self._fields, exc)}") from exc
+            raise BadPolicy(f"schedule {expression!r} {_describe_error(self._fields, exc)}") from exc
         try:
             next(CronSim(self._fields, _SOME_DAY))
         except StopIteration as exc:
@@ -135,9 +134,7 @@ class CronList:
     def __init__(self, expressions: Sequence[str], timezone: Zone = "UTC") -> None:
         for expression in expressions:
             if not isinstance(expression, str):
-                raise BadPolicy(
-                    f"schedule contains {quoted(expression)}. Use only cron expressions, such as '0 3 * * *'"
-                )
+                raise BadPolicy(f"schedule contains {expression!r}. Use only cron expressions, such as '0 3 * * *'")
         self._crons = [Cron(text, timezone) for text in expressions if text.strip().lower() != AT_START]
         if not self._crons:
             raise BadPolicy(f"schedule {expressions!r} needs a cron expression, such as '0 3 * * *'")
@@ -176,7 +173,7 @@ class Every:
         seconds = total_seconds(seconds, "the interval")
         right = isinstance(seconds, int | float) and not isinstance(seconds, bool) and 0.1 <= seconds <= 366 * 86400
         if not right:
-            raise BadPolicy(f"An interval must be a number of seconds from 0.1 to a year, not {quoted(seconds)}")
+            raise BadPolicy(f"An interval must be a number of seconds from 0.1 to a year, not {seconds!r}")
         if not isinstance(at_start, bool):
             raise BadPolicy(f"at_start must be True or False, not {at_start!r}")
         self.zone: tzinfo = UTC
@@ -215,7 +212,7 @@ def zone_name(zone: Zone) -> str:
         return "UTC"
     if isinstance(zone, zoneinfo.ZoneInfo) and zone.key:
         return zone.key
-    raise BadPolicy(f"timezone must be a name such as 'Europe/Berlin', a ZoneInfo or datetime.UTC, not {quoted(zone)}")
+    raise BadPolicy(f"timezone must be a name such as 'Europe/Berlin', a ZoneInfo or datetime.UTC, not {zone!r}")
 
 
 def find_zone(name: str) -> tzinfo:
@@ -234,7 +231,7 @@ def find_zone(name: str) -> tzinfo:
         hint = f": did you mean {suggestion!r}?" if suggestion else ". Use a region and a city, as in 'Europe/Berlin'"
         if not suggestion and "US/Pacific" not in known:  # Debian and Ubuntu package the legacy names separately
             hint += " (for legacy names such as US/Pacific: pip install tzdata)"
-        raise BadPolicy(f"Unknown time zone {quoted(name)}{hint}") from exc
+        raise BadPolicy(f"Unknown time zone {name!r}{hint}") from exc
 
 
 def _suggest_zone(name: str, known: set[str]) -> str | None:

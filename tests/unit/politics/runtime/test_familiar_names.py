@@ -113,8 +113,8 @@ def test_fixed_offset_is_rejected() -> None:
         Scheduler("shop", timezone=timezone(timedelta(hours=1)))
 
 
-@pytest.mark.parametrize("setting", ["lease_ttl", "schedule", "on_failover", "leader_priority"])
+@pytest.mark.parametrize("setting", ["lease_ttl", "schedule", "on_failover", "store", "fast_failover"])
 def test_error_quotes_at_most_a_line(setting: str) -> None:
-    with pytest.raises(BadPolicy, match=setting) as error:
+    with pytest.raises(ValueError, match=setting) as error:
         make(**{setting: "wrong\n" * 1000})
-    assert len(str(error.value)) < 300
+    assert len(str(error.value)) < 500
