@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the system packages that `make test-all` needs and that are missing: the stores, RabbitMQ, openssl, network
-# namespace tools, Avahi, systemd-analyze, Prometheus and Chromium.
+# namespace tools, Avahi, systemd-analyze, tini, Prometheus and Chromium.
 if [ "$(uname)" != Linux ]; then
     echo "These tests need Debian or Ubuntu. Run them in a virtual machine or a container, or run only make test."
     exit 1
@@ -8,10 +8,10 @@ fi
 PATH=$PATH:/usr/sbin:$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | tail -1)
 [ -d /usr/share/zookeeper/bin ] && PATH=$PATH:/usr/share/zookeeper/bin
 needed="memcached openssl redis-server initdb pgbouncer mariadbd my_print_defaults etcd etcdctl zkServer.sh rabbitmq-server"
-needed="$needed ip unshare mount avahi-daemon avahi-browse dbus-daemon systemd-analyze prometheus promtool chromium"
+needed="$needed ip unshare mount avahi-daemon avahi-browse dbus-daemon systemd-analyze tini prometheus promtool chromium"
 packages="memcached openssl redis-server postgresql pgbouncer mariadb-server-core mariadb-client-core"
 packages="$packages etcd-server etcd-client zookeeper rabbitmq-server"
-packages="$packages iproute2 util-linux mount avahi-daemon avahi-utils dbus systemd"
+packages="$packages iproute2 util-linux mount avahi-daemon avahi-utils dbus systemd tini"
 alone="chromium prometheus"  # installed without recommended packages
 missing() { for program in $needed; do command -v "$program" >/dev/null || echo "$program"; done; }
 [ -z "$(missing)" ] && exit 0
