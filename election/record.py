@@ -32,6 +32,7 @@ MAX_RECORD_BYTES = 1024
 MAX_CELL_BYTES = 60_000
 """The largest value that every store can hold (MySQL's limit is 65,535). Discovery needs more room than leases do."""
 MAX_NAME_BYTES = 80
+_SHORTENED_PREFIX_BYTES = 52
 MAX_TTL_SECONDS = 3600
 YEAR_MS = 366 * 24 * 3600 * 1000
 MAX_HOST_LENGTH = 64
@@ -341,20 +342,25 @@ def check_name(name: str) -> str:
         shown = " ".join("".join(char if char.isprintable() else " " for char in name).split())
         raise BadPolicy(
             f"A lease name must be printable, but {name!r} contains {', '.join(hidden)}"
-            + (f". Try {_shortened(shown)!r}" if shown else "")
+            + (f". Try {shorten_name(shown)!r}" if shown else "")
         )
     if (size := len(name.encode())) > MAX_NAME_BYTES:
         # memcached allows 250 bytes, and escaping may triple the length. Older releases reject longer names too.
         found = f"{size} bytes" if name.isascii() else f"{size} bytes ({len(name)} characters)"
         raise BadPolicy(
-            f"A lease name is limited to {MAX_NAME_BYTES} bytes, but {name!r} has {found}. Try {_shortened(name)!r}"
+            f"A lease name is limited to {MAX_NAME_BYTES} bytes, but {name!r} has {found}. Try {shorten_name(name)!r}"
         )
     return name
 
 
-def _shortened(name: str) -> str:
-    """Shorten a long name to a prefix plus a hash, leaving room for the suffixes that locks and jobs append."""
-    if len(name.encode()) <= MAX_NAME_BYTES:
+def shorten_name(name: str) -> str:
+    """Shorten a name of over 80 bytes to a prefix and a digest. Return any other, even an invalid one, unchanged.
+
+    The result leaves room for the suffixes that locks and jobs append. It names a lock in the store, so it must be the
+    same in every release.
+    """
+    is_text = isinstance(name, str) and name.isprintable() and not name.isspace()
+    if not is_text or len(name.encode()) <= MAX_NAME_BYTES:
         return name
-    prefix = name.encode()[: MAX_NAME_BYTES - 20].decode(errors="ignore").rstrip()
-    return f"{prefix}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+    prefix = name.encode()[:_SHORTENED_PREFIX_BYTES].decode(errors="ignore").rstrip()
+    return f"{prefix}-{hashlib.sha256(name.encode()).hexdigest()[:16]}"

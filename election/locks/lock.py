@@ -11,9 +11,9 @@ from election.durations import Duration, to_seconds, total_seconds
 from election.errors import BadPolicy, NotElected
 from election.lease import LeasePolicy, reject_fast_failover
 from election.locks import with_blocks
-from election.locks.shared_lease import LockCandidate, SharedCandidate, writer_lease_name
+from election.locks.shared_lease import LockCandidate, SharedCandidate
 from election.locks.waiting import COROUTINE_ADVICE, Acquisition, WaitStrategy, inherit_metadata
-from election.record import check_name
+from election.record import check_name, shorten_name
 from election.register import Register
 from election.rules import View
 from election.runtime.greenlets import in_event_loop
@@ -44,7 +44,8 @@ class Lock:
     holds nothing afterwards. Losing the lock does not cancel the block; for that, use `politics.lead`.
 
     Args:
-        name: the lease name: printable, at most 80 bytes of UTF-8. `politics lock NAME` takes the same lock.
+        name: any printable string. `politics lock NAME` takes the same lock. A name of over 80 bytes of UTF-8 is
+            shortened to a prefix and a digest, which the attribute `name` holds.
         store: a store URL or a `Register`. Defaults to `$POLITICS_STORE`, then to a per-user file.
         ttl: the seconds after which an unresponsive holder is replaced. All users of a lock must agree on it.
         timeout: the most seconds to wait for the lock. 0 tries once, and None waits indefinitely.
@@ -70,8 +71,9 @@ class Lock:
     ) -> None:
         if self._candidate_class is SharedCandidate:
             reject_fast_failover(fast_failover, "A shared lock")
-        self.name, self.timeout = check_name(name), _checked_timeout(timeout)
-        self._leases: Sequence[str] = [name]
+        self.name = check_name(shorten_name(name))
+        self.timeout = _checked_timeout(timeout)
+        self._leases: Sequence[str] = [self.name]
         self._seen: dict[str, View] = {}
         self._policy, self._store = LeasePolicy(ttl=ttl, fast_failover=fast_failover), store
         if store is not None:
@@ -218,8 +220,7 @@ class Semaphore(Lock):
     ) -> None:
         super().__init__(name, store=store, ttl=ttl, timeout=timeout, fast_failover=fast_failover)
         check_number(permits, "permits", minimum=1, maximum=MAX_PERMITS, integer=True)
-        check_name(f"{name}/{permits - 1}")
-        self._leases = [f"{name}/{number}" for number in range(permits)]
+        self._leases = [shorten_name(f"{self.name}/{number}") for number in range(permits)]
 
 
 class SharedLock(Lock):
@@ -243,17 +244,15 @@ class ReadWriteLock:
     lost the record, or there were more than 16 concurrent readers.
 
     Args:
-        name: as for `Lock`, at most 75 bytes.
-        store, ttl, timeout: as for `Lock`.
+        name, store, ttl, timeout: as for `Lock`.
     """
 
     def __init__(
         self, name: str, *, store: str | Register | None = None, ttl: Duration = 10.0, timeout: Duration | None = None
     ) -> None:
-        check_name(writer_lease_name(name))
-        self.name = name
         self.read: Lock = SharedLock(name, store=store, ttl=ttl, timeout=timeout)
         self.write = Lock(name, store=store, ttl=ttl, timeout=timeout)
+        self.name = self.write.name
 
     def __repr__(self) -> str:
         return f"<ReadWriteLock {self.name!r}>"

@@ -27,7 +27,7 @@ from election.locks.rules import (
     sharers,
     with_me,
 )
-from election.record import Record, State
+from election.record import Record, State, shorten_name
 from election.rules import Ask, View
 from election.term import LeaseTerm, Note, metadata_at
 from election.witness import confirm_no_loss
@@ -35,7 +35,7 @@ from election.witness import confirm_no_loss
 
 def writer_lease_name(name: str) -> str:
     """Return the name of the lease that a writer holds while it waits for the sharers of `name`."""
-    return f"{name}/next"
+    return shorten_name(f"{name}/next")
 
 
 class LockTerm(LeaseTerm):

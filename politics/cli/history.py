@@ -9,6 +9,7 @@ from rich.text import Text
 
 from election import Register
 from election.durations import parse_duration
+from election.record import shorten_name
 from politics.cli.common import (
     CONTINUATION_INDENT,
     ServersOption,
@@ -85,6 +86,7 @@ def history(
 
     Example: politics history billing --servers localhost:11211
     """
+    name = name and shorten_name(name)
     with existing_register(store, servers) as register:
         runs = _all_runs(register) if name is None else run_history(name, store=register)
         matching = [run for run in runs if not failed or outcome_label(run) in (FAILED, INTERRUPTED)]

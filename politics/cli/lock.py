@@ -16,7 +16,7 @@ from election.locks.lock import MAX_PERMITS
 from election.locks.parent_lock import ParentLockDeadlock, held_locks_variable
 from election.locks.rules import LAST_HOLD_KEY
 from election.locks.waiting import WaitStrategy
-from election.record import Record
+from election.record import Record, shorten_name
 from election.rules import View
 from politics.cli.common import ServersOption, StoreOption, fail, open_store, pause, print_error
 from politics.cli.durations import DURATION, duration
@@ -159,6 +159,7 @@ def lock(
     Example: politics lock report --once-per 1d --servers localhost:11211 -- make-report
     """
     require_watchdog(f"use `with Lock({name!r}):` in a Python program")
+    name = shorten_name(name)
     if once_per is not None and permits is not None:
         raise typer.BadParameter("--once-per cannot be combined with --permits")
     if shared and (once_per is not None or permits is not None or fast_failover):

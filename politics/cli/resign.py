@@ -8,7 +8,7 @@ import typer
 from discovery.signals import SignalQueue
 from election import ask_to_resign, look
 from election.clock import SystemClock
-from election.record import State
+from election.record import State, shorten_name
 from politics.cli.common import (
     ServersOption,
     StoreOption,
@@ -44,6 +44,7 @@ def resign(
 
     Example: politics resign mailer --servers localhost:11211
     """
+    group = shorten_name(group)
     now, reported = SystemClock().now, list[str]()
 
     def report_once(message: str) -> None:

@@ -200,11 +200,11 @@ def test_invalid_name(name: Any) -> None:
 @pytest.mark.parametrize(
     ("name", "suggestion"),
     [
-        ("https://example.com/" + "x" * 80, "https://example.com/" + "x" * 40 + "-"),
-        ("\u5099\u4efd" * 14, "\u5099\u4efd" * 10 + "-"),
+        ("https://example.com/" + "x" * 80, "https://example.com/" + "x" * 32 + "-"),
+        ("\u5099\u4efd" * 14, "\u5099\u4efd" * 8 + "\u5099-"),
         ("\u0646\u06cc\u0645\u200c\u0641\u0627\u0635\u0644\u0647", "\u0646\u06cc\u0645 \u0641\u0627\u0635\u0644\u0647"),
         ("nightly\u200b", "nightly"),
-        ("\u200d" + "x" * 100, "x" * 60 + "-"),
+        ("\u200d" + "x" * 100, "x" * 52 + "-"),
     ],
     ids=["URL", "Chinese", "Persian", "pasted", "both"],
 )

@@ -82,7 +82,7 @@ def test_constructor_validates_arguments_without_io() -> None:
         with pytest.raises(BadPolicy, match="permits"):
             Semaphore("x", permits)
     with pytest.raises(BadPolicy):
-        ReadWriteLock("x" * 78)
+        ReadWriteLock("")
 
 
 def test_default_store_is_read_from_the_environment_on_use(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
