@@ -3,9 +3,10 @@
 import os
 from typing import TYPE_CHECKING
 
-from election import BadPolicy
+from election import BadPolicy, Register
 from election.durations import parse_duration
 from election.runtime.lazy_imports import lazy_getattr
+from election.stores import address_of
 from election.stores.default_store import choose_store, default_store, explain_default_store, find_store, open_store
 from politics._compat import RENAMED
 
@@ -23,6 +24,11 @@ __all__ = [
 
 HEARTBEAT = 3.0
 """The default for `$POLITICS_HEARTBEAT`, in seconds."""
+
+
+def describe_store(register: Register) -> str:
+    """Return a store's name for the log: its URL without the password, or the class of a custom one."""
+    return address_of(register) or type(register).__name__
 
 
 def heartbeat() -> float:

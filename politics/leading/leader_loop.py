@@ -21,7 +21,7 @@ from election.validation import check_number
 from politics.runtime.outcome import Ending, Outcome
 from politics.runtime.run import is_unfinished, job_children
 from politics.runtime.single_lease import LeaseRun
-from politics.runtime.supervisor import Limits
+from politics.runtime.time_limits import Limits
 from politics.runtime.validation import check_time_limit
 from politics.settings import find_store
 from politics.worker.streak import FailureStreak
@@ -138,13 +138,9 @@ class LeaderLoop(LeaseRun):
         return self.streak.around({CONTINUOUS_KEY: True})
 
     def _serve(self, lease: LeaseTerm) -> float:
-        def abandon(outcome: Outcome, where: str) -> None:
-            log.error("%s: %s and the job is still running; releasing the lease%s", self.group, outcome.reason, where)
-            self.streak.fail(outcome.summary)
-            self._abandon(lease)
-
         # The zero grace of `lead` applies only at shutdown.
-        limits, reason = Limits(self._limit, self.grace or DEFAULT_GRACE_SECONDS, abandon), ""
+        limits = Limits(self._limit, self.grace or DEFAULT_GRACE_SECONDS, on_abandon=self._after_job)
+        reason = ""
         try:
             with self._supervisor.holding(lease):
                 log.info("%s: elected leader (fence %d)", self.group, lease.fence)
@@ -185,6 +181,9 @@ def report_term(name: str, outcome: Outcome, failures: int) -> int:
     if outcome.fatal:
         raise outcome.fatal
     match outcome.ending:
+        case Ending.FAILED if outcome.still_running:
+            message = "%s: the job failed: %s, but it is still running; releasing the lease%s"
+            log.error(message, name, outcome.reason, outcome.where)
         case Ending.FAILED:
             log.error("%s: the job failed; releasing the lease", name, exc_info=outcome.error)
         case Ending.ABANDONED:

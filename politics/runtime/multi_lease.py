@@ -18,6 +18,8 @@ from election.retries import LogThrottle, OutageTracker
 from election.rules import MARK_CHECK_SECONDS
 from election.stores.prefix import adapter_of
 from politics.runtime.run import Run
+from politics.runtime.takeovers import TakeoverLog
+from politics.runtime.time_limits import Stoppable, StopReason
 
 log = logging.getLogger("politics")
 
@@ -42,6 +44,7 @@ class LeaseWatch:
         """Until when the lease is left to other processes, on the candidate's clock."""
         self.bad_record = LogThrottle(log, clock)
         """Tracks why the record is unreadable, if it is."""
+        self.takeovers = TakeoverLog(clock)
 
     def before_poll(self) -> None:
         """Hook that is called before each poll."""
@@ -238,13 +241,18 @@ class MultiLeaseRun(Run, Generic[W]):
         """
         lease = None
         try:
-            lease = watch.candidate.attempt(plan)
+            lease = watch.candidate.attempt(watch.takeovers.observing(plan, watch.candidate.id))
             watch.bad_record.clear()
         except BadRecord as exc:
             if watch.bad_record.due(str(exc)):
                 log.error("%s: cannot run the job: %s", watch.name, exc)
         watch.changed = False
+        if lease:
+            self._log_takeover(watch)
         return lease
+
+    def _log_takeover(self, watch: W) -> None:
+        watch.takeovers.warn(watch.name)
 
     def _take(self, watch: W, lease: LeaseTerm) -> None:
         """Start the job for a newly acquired lease on its own thread."""
@@ -257,3 +265,10 @@ class MultiLeaseRun(Run, Generic[W]):
     def _serve(self, watch: W, lease: LeaseTerm) -> None:
         """Run the job, release the lease, and append the watch's `end` to `_ended`."""
         raise NotImplementedError
+
+    # Called on the watchdog's thread.
+
+    def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
+        """Have the polling thread watch the lease again. It is not taken here until the job has returned."""
+        self._ended.append(self._watch_of[lease.name].mark_abandoned)
+        self._wake.set()

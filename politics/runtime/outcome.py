@@ -11,7 +11,7 @@ Every API classifies an ending with `classify`, and then applies its own policy 
 | EXITED           | `Retry`, or else as CANNOT_RUN      | the worker stops  | the worker stops    | retried  |
 | CANNOT_RUN       | a few reruns, and then `on_error`   | the worker stops  | the worker stops    | retried  |
 | OTHER_LEASE_LOST | as CANNOT_RUN                       | as FAILED         | as FAILED           | retried  |
-| ABANDONED        | was reported as FAILED at the time  | -                 | campaigns again     | -        |
+| ABANDONED        | campaigns again                     | rejoins           | campaigns again     | claims   |
 
 If the outcome has a `fatal` error, the worker stops after it has recorded the ending, and `process` raises that error.
 Every `sys.exit` is fatal, also with status 0. A `Scheduler` and a task worker have other jobs to run, so they ignore
@@ -34,23 +34,17 @@ TIME_LIMIT_EXCEEDED = "its time limit is over"
 """The `reason` of a term whose job ran too long. It appears in events, so it is API."""
 CANCELED = "canceled by an operator"
 """The `reason` of a run that `politics cancel` has stopped. It appears in events and histories, so it is API."""
+DID_NOT_STOP = "it did not stop in time"
+"""The `reason` of a shard's job that ignored a handover or the loss of its lease."""
 WORKER_ENDS = "the worker ends"
 """How the `reason` of a fatal error starts. It appears in events, so it is API."""
 
 
 class TimeLimitExceeded(Exception):
-    """Raised in place of the error with which a job reacts to its time limit."""
+    """Reported in place of the error with which a job reacts to its time limit."""
 
 
 TimeLimitExceeded.__module__ = "politics.runtime.time_limits"  # part of an event's `reason`
-
-
-class WorkCanceled(Exception):
-    """Raised in place of the result or the error of a job that an operator has canceled."""
-
-
-class WorkAbandoned(Exception):
-    """Raised when a job returns after its lease was released. Its outcome has already been reported."""
 
 
 class WorkNeverRan(BadPolicy):
@@ -93,6 +87,8 @@ class Outcome:
         error: what it raised.
         fatal: the error to stop the worker with, if the job has asked for that or can never run in this process.
         result: what it returned.
+        still_running: whether it has not returned, and is being abandoned.
+        where: for the log: the line that it is stuck at, or the hook that ended the run.
     """
 
     ending: Ending
@@ -101,6 +97,13 @@ class Outcome:
     error: BaseException | None = None
     fatal: BaseException | None = None
     result: object = None
+    still_running: bool = False
+    where: str = ""
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether it counts against the job and the worker, as opposed to having completed or been stopped."""
+        return self.ending not in (Ending.DONE, Ending.INTERRUPTED, Ending.CANCELED, Ending.ABANDONED)
 
     @property
     def summary(self) -> str:
@@ -122,12 +125,6 @@ def classify(error: BaseException, *, stopped: bool, seconds: float = 0.0) -> Ou
     """
     reason, fatal = describe(error), None
     match error:
-        case WorkAbandoned():
-            return Outcome(Ending.ABANDONED, seconds)
-        case WorkCanceled():
-            return Outcome(Ending.CANCELED, seconds, CANCELED)
-        case TimeLimitExceeded():  # a failure although it was asked to stop, or it would hang on every host in turn
-            return Outcome(Ending.FAILED, seconds, reason, error)
         case SystemExit() if is_success_exit(error) and not stopped:  # once stopped, it may have exited halfway
             return Outcome(Ending.DONE, seconds, fatal=error)
         case KeyboardInterrupt() if stopped:  # a process pool passes on its child's
@@ -142,11 +139,37 @@ def classify(error: BaseException, *, stopped: bool, seconds: float = 0.0) -> Ou
     return Outcome(Ending.INTERRUPTED if stopped else ending, seconds, reason, error, fatal)
 
 
-def classify_before_job(error: BaseException, *, stopped: bool) -> Outcome:
-    """Return the outcome of a run whose `on_elected` raised a fatal error. It is never DONE: the job has not run."""
-    outcome = classify(error, stopped=stopped)
+def classify_after_time_limit(error: BaseException, seconds: float) -> Outcome:
+    """Return the outcome of a call that raised after its time limit.
+
+    It has failed although it was asked to stop, or it would hang on every host in turn.
+    """
+    exceeded = TimeLimitExceeded(TIME_LIMIT_EXCEEDED)
+    exceeded.__cause__ = error
+    return Outcome(Ending.FAILED, seconds, describe(exceeded), exceeded)
+
+
+def classify_before_job(error: BaseException, hook: str, *, stopped: bool) -> Outcome:
+    """Return the outcome of a run whose `hook` raised a fatal error. It is never DONE: the job has not run."""
+    outcome = replace(classify(error, stopped=stopped), where=f" in {hook}")
     if outcome.ending is Ending.DONE:
         return replace(outcome, ending=Ending.CANNOT_RUN, reason=f"{WORKER_ENDS}: {safe_repr(error)}", error=error)
+    return outcome
+
+
+def without_exit(outcome: Outcome) -> Outcome:
+    """Return the outcome for a process that has other jobs to run: no ending is fatal."""
+    outcome = replace(outcome, fatal=None)
+    match outcome.error:
+        case SystemExit(code=code):
+            error = RuntimeError(f"the job has called sys.exit({code!r})")
+            error.__cause__ = outcome.error
+            ending = Ending.FAILED if outcome.ending is Ending.EXITED else outcome.ending
+            return Outcome(ending, outcome.seconds, describe(error), error)
+        case KeyboardInterrupt() if outcome.ending is Ending.CANNOT_RUN:
+            return replace(outcome, reason="the job has raised KeyboardInterrupt")
+        case MainThreadEnded():
+            return replace(outcome, reason=str(outcome.error))
     return outcome
 
 

@@ -44,6 +44,7 @@ from politics.runtime.error_text import safe_repr
 from politics.runtime.outcome import is_success_exit
 from politics.runtime.stack import is_called_by_script
 from politics.runtime.supervisor import JobSupervisor
+from politics.runtime.time_limits import Stoppable, StopReason
 from politics.runtime.user_code import add_error_hint, main_thread_ended, user_code
 
 log = logging.getLogger("politics")
@@ -98,8 +99,6 @@ class Run:
         """The exception that stopped the run, such as the job's `SystemExit`."""
         self.foreground = False
         """Whether `process` blocks on this run, so that the process exits with it. Set it before `begin`."""
-        self.hangs = False
-        """Whether the run's thread is stuck in an abandoned job, so that waiting for it is pointless."""
         self.loop: EventLoop | None = None
         """The shared event loop, if this run has async jobs."""
         self._early_exit_deadline = -math.inf
@@ -116,6 +115,7 @@ class Run:
             start_thread=lambda target: self._add_thread(target, f"politics-{group}-overseer"),
             resign=resign,
             will_exit=lambda: self.foreground,
+            after_abandon=self._after_abandon,
         )
         self._new_thread = new_thread if self.rehearsed else _daemon_thread
         self.thread = self._new_thread(self._run, f"politics-{group}")
@@ -154,6 +154,11 @@ class Run:
         """Whether the run's thread is alive. An abandoned job may outlive it."""
         return self.thread.is_alive() and not self._forked()
 
+    @property
+    def hangs(self) -> bool:
+        """Whether the run's thread is stuck in an abandoned job, so that waiting for it is pointless."""
+        return self.thread in self._supervisor.stuck_threads
+
     def observation(self, name: str) -> Observation | None:
         """Return what this run knows about its lease `name`, or None before the first poll. Thread-safe; no I/O."""
         return None
@@ -191,17 +196,17 @@ class Run:
         self._wake.set()
 
     def give_up(self) -> bool:
-        """Release all leases although their jobs are still running. Return False if there were none."""
-        held = self._supervisor.held
-        for lease in held:
-            self._supervisor.give_up(lease)
-        return bool(held)
+        """End a shutdown by abandoning the jobs that are still running. Return False if there were none."""
+        return self._supervisor.abandon_all()
 
     def warn_at_exit(self) -> None:
         """Warn if the script seems to have ended with `start()`, in which case the job never runs."""
         crashed = hasattr(sys, "last_value")
         if self.alive and self._clock.now() < self._early_exit_deadline and not crashed:
             log.warning("%s: the script exited right after start(); call process() or run() instead", self.group)
+
+    def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
+        """Carry on without the thread of a job that the supervisor has abandoned, or call `_end_process`."""
 
     def _end_process(self) -> None:
         """Make `process` exit, which is the only way to kill a stuck job. The service manager then restarts us."""
@@ -236,8 +241,6 @@ class Run:
         while self._has_running_work():
             remaining = deadline - self._clock.now() if self.failure else math.inf
             if remaining <= 0:
-                for lease in self._supervisor.held:
-                    self._supervisor.kill_children(lease)
                 self.give_up()
                 return
             self._clock.wait(self._wake, remaining)

@@ -15,6 +15,8 @@ from election.retries import LogThrottle, retrying
 from election.rules import View
 from election.term import Note
 from politics.runtime.run import Run
+from politics.runtime.takeovers import TakeoverLog
+from politics.runtime.time_limits import Stoppable, StopReason
 
 log = logging.getLogger("politics")
 
@@ -32,7 +34,8 @@ class LeaseRun(Run):
     """
 
     def __init__(self, group: str, grace: float, clock: Clock, rng: Callable[[], float] = random.random) -> None:
-        super().__init__(group, grace, clock)
+        super().__init__(group, grace, clock, self._resign)
+        self._takeovers = TakeoverLog(clock)
         self._candidate: Candidate | None = None
         self._rng, self._bad_record = rng, LogThrottle(log, clock)
 
@@ -40,6 +43,7 @@ class LeaseRun(Run):
         """Win and serve terms until the run is stopped. An unreadable record is logged and retried."""
         assert self._candidate
         candidate, policy = self._candidate, self._candidate.policy
+        plan = self._takeovers.observing(self._plan, candidate.id)
         while not self._stop.is_set():
             with_retries = retrying(
                 self._clock,
@@ -51,12 +55,12 @@ class LeaseRun(Run):
                 rng=self._rng,
             )
             try:
-                lease = with_retries(candidate.campaign, plan=self._plan, stop=self._stop)
+                lease = with_retries(candidate.campaign, plan=plan, stop=self._stop)
             except NotElected:
                 return
             self._bad_record.clear()
+            self._takeovers.warn(self.group)
             pause = self._serve(lease)
-            self.hangs = False
             if pause:
                 self._clock.wait(self._stop, pause)
 
@@ -93,10 +97,11 @@ class LeaseRun(Run):
         if self._candidate:
             self._candidate.nudge()
 
-    def _abandon(self, lease: LeaseTerm) -> None:
-        """Release a hung job's lease. A foreground run exits the process; a background run resumes once it returns."""
-        self._supervisor.release(lease)
-        self.hangs = True
+    def _resign(self, lease: LeaseTerm) -> None:
+        lease.resign()
+
+    def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
+        """Exit the process if it waits for this run. A background run campaigns again once the job returns."""
         if self.foreground:
             self._end_process()
             self._finish()

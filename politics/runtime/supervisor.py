@@ -1,16 +1,16 @@
 """`JobSupervisor`: calls the jobs and hooks of one run, and stops or abandons them. `outcome.py` lists the endings.
 
 Python cannot kill a thread. To stop a job, the supervisor sets `term.lost`, which also cancels an async job, and keeps
-renewing the lease for `grace`.
+renewing the lease for `grace`. A job that is still running then is *abandoned*: its lease is released, and it runs on
+until it returns or the process exits. Only this module abandons jobs.
 
 - **A job hangs.** Without a time limit it keeps the lease, and gets warnings once the next iteration is due. At the
-  limit it is stopped. If it then returns it is DONE, and if it raises it has FAILED. If it is still running after
-  `grace` it has FAILED too, and is abandoned: its lease is released, and `process` exits with status 124. A
-  `Scheduler` first waits for its other jobs. After `start`, the process stays up.
+  limit it is stopped. If it then returns it is DONE. If it raises or is abandoned, it has FAILED.
 - **An operator cancels a job.** It is stopped and abandoned as at a time limit, but is CANCELED however it ends.
+- **A shard is handed over or lost.** If its job is abandoned, it has FAILED.
 - **The worker shuts down.** The job is stopped immediately, or with `finish_on_stop` after `grace`. If it then returns
-  it is DONE, and if it raises it is INTERRUPTED. If it is still running after `grace`, `give_up` releases its lease
-  without recording an end, so the next leader finds it interrupted, and `process` exits with status 124.
+  it is DONE, and if it raises it is INTERRUPTED. If it is abandoned, no end is recorded, so the next leader finds it
+  interrupted.
 - **The shutdown signal reaches the job's child processes too**, as under systemd. A job that has used child processes
   and raises during a shutdown is therefore INTERRUPTED, even if `finish_on_stop` has not stopped it yet.
 - **The process exits while a job is running.** The job's child processes are suspended before its lease is released,
@@ -22,24 +22,15 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import replace
 
 from election import LeadershipLost, LeaseTerm
 from election.clock import Clock
 from politics.runtime.child_processes import child_was_killed, children_of_threads, kill_at_exit, track_children
-from politics.runtime.outcome import (
-    CANCELED,
-    TIME_LIMIT_EXCEEDED,
-    Ending,
-    Outcome,
-    TimeLimitExceeded,
-    WorkAbandoned,
-    WorkCanceled,
-    classify,
-    is_success_exit,
-)
-from politics.runtime.time_limits import Stoppable, WatchdogThread, WorkDeadline
+from politics.runtime.outcome import CANCELED, Ending, Outcome, classify, classify_after_time_limit, is_success_exit
+from politics.runtime.time_limits import Limits, Stoppable, StopReason, WatchdogThread, WatchedCall
 from politics.runtime.user_code import run_work, user_code
+from politics.runtime.validation import trim_traceback
 
 log = logging.getLogger("politics")
 
@@ -47,28 +38,7 @@ SIGNAL_SPREAD_SECONDS = 1.0
 """How much later than a job's child process we may receive a signal that was sent to both."""
 SLOW_HOOK_SECONDS = 60.0
 """A hook that runs longer than this is logged."""
-
-
-@dataclass(frozen=True, slots=True)
-class Limits:
-    """When the supervisor acts on a call that has not returned. The callbacks run on the watchdog's thread.
-
-    Args:
-        time_limit: seconds until the job is stopped, or None.
-        grace: seconds from then until it is abandoned. None: the run's `grace`.
-        on_abandon: called with the FAILED or CANCELED outcome and the job's current line. It must report that, and
-            then release the lease.
-        due: seconds until the first warning.
-        warn: called with the elapsed seconds and the job's current line.
-        is_canceled: returns whether an operator has canceled the job. None if that is not possible.
-    """
-
-    time_limit: float | None = None
-    grace: float | None = None
-    on_abandon: Callable[[Outcome, str], object] = lambda _outcome, _where: None
-    due: float = math.inf
-    warn: Callable[[float, str], object] = lambda _seconds, _where: None
-    is_canceled: Callable[[], bool] | None = None
+NO_LIMITS = Limits()
 
 
 class JobSupervisor:
@@ -82,6 +52,7 @@ class JobSupervisor:
         start_thread: runs the watchdog on a new thread of the run.
         resign: releases a lease.
         will_exit: returns whether the process exits when the run ends.
+        after_abandon: tells the run that it has to continue without a job's thread.
     """
 
     def __init__(
@@ -91,43 +62,53 @@ class JobSupervisor:
         clock: Clock,
         *,
         stopping: threading.Event,
-        start_thread: Callable[[Callable[[], None]], object],
+        start_thread: Callable[[Callable[[], None]], threading.Thread],
         resign: Callable[[LeaseTerm], object],
         will_exit: Callable[[], bool],
+        after_abandon: Callable[[Stoppable, StopReason], object],
     ) -> None:
         self.failure: BaseException | None = None
         """The first exception that left a `holding` block."""
-        self._group, self._grace, self._clock = group, grace, clock
-        self._stopping, self._stop_reason, self._resign, self._will_exit = stopping, "", resign, will_exit
-        self._watchdog = WatchdogThread(clock, start_thread)
-        self._held, self._busy = set[LeaseTerm](), set[LeaseTerm]()
+        self._group = group
+        self._grace = grace
+        self._clock = clock
+        self._stopping = stopping
+        self._stop_reason = ""
+        self._resign = resign
+        self._will_exit = will_exit
+        self._after_abandon = after_abandon
+        self._watchdog = WatchdogThread(clock, start_thread, self._abandon)
+        self._held = set[LeaseTerm]()
+        self._busy = set[LeaseTerm]()
 
     # Calling a job or a hook.
 
-    def call(
-        self, job: Callable[[], object], lease: Stoppable | None, label: str, limits: Limits = Limits()
-    ) -> Outcome:
+    def call(self, job: Callable[[], object], lease: Stoppable, label: str, limits: Limits) -> Outcome:
         """Call a job on this thread, and return how it ended. Never raises.
+
+        If the job is abandoned, `limits.on_abandon` gets its outcome at that time, and this call returns ABANDONED.
 
         Pass the outcome on without keeping it in a variable. Its traceback refers to the caller's frame, and that cycle
         would keep the memory and files of a failed job until the next garbage collection.
 
         Args:
             job: the job, with its arguments bound.
-            lease: the term that it runs under, or None for a task, which has its own timeout.
+            lease: the term that it runs under.
             label: its name in logs.
             limits: what to do if it runs for too long.
         """
-        started_at, has_used_children = self._clock.now(), track_children()
+        call = self._new_call(lease, limits)
+        has_used_children = track_children()
         try:
-            with self._watch(lease, limits):
+            with self._watching(call):
                 result = run_work(job, self._group, label)
         except BaseException as error:  # noqa: BLE001
-            seconds = self._clock.now() - started_at  # before `_was_stopped`, which waits
-            return classify(error, stopped=self._was_stopped(lease, error, has_used_children), seconds=seconds)
-        return Outcome(Ending.DONE, self._clock.now() - started_at, result=result)
+            return self._overruled(call) or self._classify(call, trim_traceback(error), has_used_children)
+        return self._overruled(call) or Outcome(Ending.DONE, self._elapsed(call), result=result)
 
-    def call_hook(self, hook: Callable[..., object], lease: LeaseTerm, *arguments: object) -> str:
+    def call_hook(
+        self, hook: Callable[..., object], lease: LeaseTerm, *arguments: object, limits: Limits = NO_LIMITS
+    ) -> str:
         """Call a hook, and warn if it is slow. If it raises, log that and return a short description of the error.
 
         Raises:
@@ -138,54 +119,126 @@ class JobSupervisor:
         def warn(seconds: float, where: str) -> None:
             log.warning("%s: %s has been running for %.0f s%s", lease.name, name, seconds, where)
 
+        call = self._new_call(lease, replace(limits, due=SLOW_HOOK_SECONDS, warn=warn))
         try:
-            with self._watch(lease, Limits(due=SLOW_HOOK_SECONDS, warn=warn)), user_code():
+            with self._watching(call), user_code():
                 hook(*arguments)
         except BaseException as error:
             if classify(error, stopped=False).fatal:
                 raise
-            log.exception("%s: %s failed", lease.name, name)
+            log.error("%s: %s failed", lease.name, name, exc_info=trim_traceback(error))
             return f"{name} raised {type(error).__name__}"
         return ""
 
-    def _watch(self, lease: Stoppable | None, limits: Limits) -> contextlib.AbstractContextManager[object]:
-        if lease is None:
-            return contextlib.nullcontext()
+    def _new_call(self, lease: Stoppable, limits: Limits) -> WatchedCall:
+        grace = self._grace if limits.grace is None else limits.grace
+        return WatchedCall(lease, limits, grace, self._clock.now())
 
-        def abandon(seconds: float, where: str) -> None:
-            self.kill_children(lease)
-            if limits.is_canceled and limits.is_canceled():
-                limits.on_abandon(Outcome(Ending.CANCELED, seconds, CANCELED), where)
-            else:
-                limits.on_abandon(Outcome(Ending.FAILED, seconds, TIME_LIMIT_EXCEEDED), where)
+    def _elapsed(self, call: WatchedCall) -> float:
+        return self._clock.now() - call.started_at
 
-        return WorkDeadline(
-            self._watchdog,
-            lease,
-            due=limits.due,
-            limit=limits.time_limit,
-            grace=self._grace if limits.grace is None else limits.grace,
-            warn=limits.warn,
-            give_up=abandon,
-            is_canceled=limits.is_canceled,
-        )
+    @contextlib.contextmanager
+    def _watching(self, call: WatchedCall) -> Iterator[None]:
+        self._watchdog.add(call)
+        try:
+            yield
+        finally:
+            call.mark_returned()
+            if call.is_abandoned:  # the caller must not use the lease while the watchdog records and releases it
+                self._clock.wait(call.released, math.inf)
+            self._watchdog.discard(call)
 
-    def _was_stopped(
-        self, lease: Stoppable | None, error: BaseException, has_used_children: Callable[[], bool]
-    ) -> bool:
+    def _overruled(self, call: WatchedCall) -> Outcome | None:
+        """Return the outcome of a call whose own result or error no longer counts, or else None."""
+        if call.is_abandoned:
+            return Outcome(Ending.ABANDONED, self._elapsed(call))
+        if call.stopped_by is StopReason.CANCEL:
+            return Outcome(Ending.CANCELED, self._elapsed(call), CANCELED)
+        return None
+
+    def _classify(self, call: WatchedCall, error: BaseException, has_used_children: Callable[[], bool]) -> Outcome:
+        """Return the outcome of a call that raised."""
+        seconds = self._elapsed(call)  # before `_was_stopped`, which waits
+        if call.stopped_by is not StopReason.TIME_LIMIT:
+            return classify(error, stopped=self._was_stopped(call.lease, error, has_used_children), seconds=seconds)
+        if isinstance(error, LeadershipLost) and error.__context__:
+            error = trim_traceback(error.__context__)  # the cancellation of an async job shows where it was
+        return classify_after_time_limit(error, seconds)
+
+    def _was_stopped(self, lease: Stoppable, error: BaseException, has_used_children: Callable[[], bool]) -> bool:
         """Return whether a job raised because it was asked to stop, or because a shutdown killed its children."""
-        is_our_error = isinstance(error, LeadershipLost | TimeLimitExceeded | WorkAbandoned | WorkCanceled)
-        if is_our_error or is_success_exit(error):
-            return lease is not None and lease.lost.is_set()  # no child's death causes these
+        if isinstance(error, LeadershipLost) or is_success_exit(error):
+            return lease.lost.is_set()  # no child's death causes these
         killed = child_was_killed(error)
-        if not self._stopping.is_set():  # the signal may still be on its way to us
-            if lease is not None:
-                lease.lost.wait(SIGNAL_SPREAD_SECONDS if killed else SIGNAL_SPREAD_SECONDS / 20)
-            elif killed:
-                self._clock.wait(self._stopping, SIGNAL_SPREAD_SECONDS)
-        if lease is not None and lease.lost.is_set():
+        if not (self._stopping.is_set() or lease.lost.is_set()):  # the signal may still be on its way to us
+            self._clock.wait(self._stopping, SIGNAL_SPREAD_SECONDS if killed else SIGNAL_SPREAD_SECONDS / 20)
+        if lease.lost.is_set():
             return True
         return self._stopping.is_set() and (killed or has_used_children())
+
+    # Abandoning jobs that do not stop.
+
+    def _abandon(self, call: WatchedCall, reason: StopReason) -> None:
+        """Abandon a job that has used up its grace period, unless it has just returned."""
+        if reason is StopReason.TERM_LOST and self._stopping.is_set():
+            return  # left to `abandon_all`, whose caller has to know that a job is still running
+        if not call.mark_abandoned():
+            return
+        ending = Ending.CANCELED if reason is StopReason.CANCEL else Ending.FAILED
+        outcome = Outcome(ending, self._elapsed(call), reason.value, still_running=True, where=call.where())
+        try:
+            # 1. Its child processes must not run beside the next leader's.
+            self._stop_children(call)
+            # 2. The outcome can only be recorded while the lease is held.
+            call.limits.on_abandon(outcome)
+            # 3. Others may take over.
+            self._give_back(call, self.release)
+            # 4. The run exits the process, which is the only way to kill the job, or continues without this thread.
+            self._after_abandon(call.lease, reason)
+        finally:
+            call.released.set()
+
+    def abandon_all(self) -> bool:
+        """End a shutdown whose grace period is over: release what the run still holds. Return False if nothing was.
+
+        No end is recorded, so the next leader finds the jobs interrupted. One that returns later reports that itself.
+        """
+        calls = [call for call in self._watchdog.calls if not call.is_abandoned]
+        leases_in_use = {call.lease for call in calls}
+        other_leases = [lease for lease in self.held if lease not in leases_in_use]
+        for call in calls:
+            if call.is_canceled:  # the operator is waiting to hear what became of it
+                self._abandon(call, StopReason.CANCEL)
+                continue
+            log.warning("%s: the job did not stop in time; releasing its lease%s", call.lease.name, call.where())
+            self._stop_children(call)
+            self._give_back(call, self._resign)
+        for lease in other_leases:
+            log.warning("%s: the worker did not stop in time; releasing its lease", lease.name)
+            self._resign(lease)
+        return bool(calls or other_leases)
+
+    def _stop_children(self, call: WatchedCall) -> None:
+        """Kill the child processes of a job that is being abandoned, if the process is going to exit."""
+        if self._will_exit():
+            kill_at_exit(self._group, children_of_threads([call.native_thread]))
+
+    def _give_back(self, call: WatchedCall, release_lease: Callable[[LeaseTerm], object]) -> None:
+        """Release what an abandoned job holds."""
+        if call.limits.release:
+            call.limits.release()
+        elif isinstance(call.lease, LeaseTerm):
+            release_lease(call.lease)
+
+    @property
+    def running(self) -> bool:
+        """Whether a job or a hook has not returned, including an abandoned one."""
+        return bool(self._watchdog.calls)
+
+    @property
+    def stuck_threads(self) -> set[threading.Thread]:
+        """The threads that are inside an abandoned job, so that waiting for them is pointless."""
+        return {call.thread for call in self._watchdog.calls if call.is_abandoned}
 
     # Holding leases.
 
@@ -251,22 +304,12 @@ class JobSupervisor:
         if self._stopping.is_set():
             lease.ask_to_stop(self._stop_reason)
 
-    # Jobs that do not stop.
+    # The watchdog.
 
     @property
-    def running(self) -> bool:
-        """Whether a job or a hook has not returned, including one whose lease was released."""
-        return bool(self._watchdog.threads())
-
-    def give_up(self, lease: LeaseTerm) -> None:
-        """Release the lease of a job that was asked to stop and has used up its grace period."""
-        log.warning("%s: the job did not stop in time; releasing its lease%s", lease.name, self._watchdog.where(lease))
-        self._resign(lease)
-
-    def kill_children(self, lease: Stoppable) -> None:
-        """Kill the children of the job under `lease` before it is released, if the process is going to exit."""
-        if self._will_exit():
-            kill_at_exit(self._group, children_of_threads(self._watchdog.threads(lease)))
+    def watchdog_thread(self) -> threading.Thread | None:
+        """The watchdog's thread, once a job has needed it."""
+        return self._watchdog.thread
 
     def close(self) -> None:
         """Stop the watchdog."""

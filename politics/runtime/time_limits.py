@@ -4,10 +4,8 @@ Python cannot kill a thread, so the watchdog escalates:
 
 1. When the next iteration is due and the job is still running, it logs a warning with the job's current line. The
    warning repeats at doubling intervals.
-2. At the `time_limit`, it sets `term.lost`, which also cancels an async job.
-3. If the job has still not returned after `grace`, it releases the lease.
-
-An operator's request to cancel the job brings step 2 forward.
+2. At the `time_limit`, or when an operator cancels the job, it sets `term.lost`, which also cancels an async job.
+3. If the job has still not returned after `grace`, it has the supervisor abandon the job.
 
 The job's thread and the watchdog race to report the outcome, and only the first one does.
 """
@@ -20,51 +18,34 @@ import os
 import threading
 import traceback
 from collections.abc import Callable, Iterator
-from types import FrameType, TracebackType
-from typing import Any, Protocol, Self
+from dataclasses import dataclass
+from types import FrameType
+from typing import Any, Protocol
 
-from election import LeadershipLost
 from election.clock import Clock, LostEvent
-from politics.runtime.outcome import CANCELED, TIME_LIMIT_EXCEEDED, TimeLimitExceeded, WorkAbandoned, WorkCanceled
+from politics.runtime.outcome import CANCELED, DID_NOT_STOP, TIME_LIMIT_EXCEEDED, Outcome
 from politics.runtime.stack import frame_of, package_of
-from politics.runtime.validation import trim_traceback
 
 MIN_WARNING_INTERVAL_SECONDS = 1.0
 """The shortest time between the first two warnings."""
-CANCEL_CHECK_SECONDS = 1.0
-"""How often the watchdog checks whether a running job has been canceled."""
+CHECK_SECONDS = 1.0
+"""How often the watchdog checks whether a running job has been canceled, or has lost its lease."""
 _CALLER_PACKAGES = {"politics", "threading", "asyncio", "concurrent", "contextlib", "functools"}
 """Packages whose frames lie between a thread's entry point and the job."""
 
 
-class Step(enum.Enum):
-    """The escalation steps in the module docstring."""
+class StopReason(enum.Enum):
+    """Why a job has to return within its grace period. The value is the `reason` of its term and its events."""
 
-    WARN = enum.auto()
-    STOP = enum.auto()
-    GIVE_UP = enum.auto()
-
-
-def steps(started_at: float, *, due: float, limit: float, grace: float) -> Iterator[tuple[float, Step]]:
-    """Yield the time and kind of each escalation step for a job that keeps running. Pure.
-
-    Args:
-        started_at: when the job started.
-        due: the time of the first warning; may be infinite.
-        limit: the time limit in seconds; may be infinite.
-        grace: seconds that the job may take to return after the limit.
-    """
-    ends = [(started_at + limit, Step.STOP), (started_at + limit + grace, Step.GIVE_UP)]
-    pause = max(MIN_WARNING_INTERVAL_SECONDS, due - started_at)
-    while True:
-        while ends and ends[0][0] <= due:
-            yield ends.pop(0)
-        yield due, Step.WARN
-        due, pause = due + pause, 2 * pause
+    TIME_LIMIT = TIME_LIMIT_EXCEEDED
+    CANCEL = CANCELED
+    TERM_LOST = DID_NOT_STOP
 
 
 class Stoppable(Protocol):
-    """The part of a term that the watchdog needs."""
+    """The part of a term that the supervisor needs."""
+
+    name: str
 
     @property
     def lost(self) -> LostEvent: ...
@@ -72,110 +53,130 @@ class Stoppable(Protocol):
     def ask_to_stop(self, reason: str) -> None: ...
 
 
-class WorkDeadline:
-    """A context manager that watches one call of a job.
-
-    The block raises `TimeLimitExceeded` if the job raises after its time limit, `WorkCanceled` if it ends after it was
-    canceled, and `WorkAbandoned` if it ends after `give_up` was called.
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """When the supervisor acts on a call that has not returned. The callbacks run on other threads than the job.
 
     Args:
-        watchdog: the thread that calls `warn` and `give_up`.
-        lease: asked to stop at the time limit.
-        due: seconds until the next iteration is due; may be infinite.
-        limit: the time limit in seconds, or None.
-        grace: seconds that the job may take to return after the limit.
-        warn: called with the elapsed seconds and the result of `describe_stack`.
-        give_up: called with the same arguments after `grace`. It must report the failure and release the lease.
-        is_canceled: returns whether an operator has canceled this call. None if that is not possible.
+        time_limit: seconds until the job is stopped, or None.
+        grace: seconds from then until it is abandoned. None: the run's `grace`.
+        due: seconds until the first warning.
+        warn: called with the elapsed seconds and the job's current line.
+        is_canceled: returns whether an operator has canceled the job. None if that is not possible.
+        must_yield: returns whether to start the grace period for another reason, once `term.lost` is set.
+        on_abandon: reports and records the outcome of an abandoned job, while its lease is still held.
+        release: gives back what an abandoned job holds, if that is a bucket or a queued job instead of a lease.
     """
 
-    def __init__(
-        self,
-        watchdog: "WatchdogThread",
-        lease: Stoppable,
-        *,
-        due: float,
-        limit: float | None,
-        grace: float,
-        warn: Callable[[float, str], object],
-        give_up: Callable[[float, str], object],
-        is_canceled: Callable[[], bool] | None = None,
-    ) -> None:
-        self._watchdog, self.lease, self._warn, self._give_up = watchdog, lease, warn, give_up
-        self._started_at = watchdog.clock.now()
-        ends = math.inf if limit is None else limit
-        self._steps = steps(self._started_at, due=self._started_at + due, limit=ends, grace=grace)
-        self._step_at, self._step = next(self._steps)
-        self._is_canceled = is_canceled
-        self._check_at = self._started_at + CANCEL_CHECK_SECONDS if is_canceled else math.inf
-        self._stop_lock, self._stop_reason, self._has_ended = threading.Lock(), "", False
-        self._thread = threading.get_ident()
+    time_limit: float | None = None
+    grace: float | None = None
+    due: float = math.inf
+    warn: Callable[[float, str], object] = lambda _seconds, _where: None
+    is_canceled: Callable[[], bool] | None = None
+    must_yield: Callable[[], bool] | None = None
+    on_abandon: Callable[[Outcome], object] = lambda _outcome: None
+    release: Callable[[], object] | None = None
+
+
+class WatchedCall:
+    """One call of a job or a hook, and its deadlines. Create it on the thread that makes the call.
+
+    Args:
+        lease: the term that it runs under.
+        limits: what to do if it runs for too long.
+        grace: seconds that it may take to return after it is asked to stop.
+        now: the current time.
+    """
+
+    def __init__(self, lease: Stoppable, limits: Limits, grace: float, now: float) -> None:
+        self.lease = lease
+        self.limits = limits
+        self.started_at = now
+        self.thread = threading.current_thread()
         self.native_thread = threading.get_native_id()
-        self._grace, self._give_up_at = grace, math.inf
-        self._outcome_lock, self._given_up = threading.Lock(), threading.Event()
+        self.stopped_by: StopReason | None = None
+        """Why the watchdog has set `term.lost`. None if it has not, or something else did so first."""
+        self.is_abandoned = False
+        self.released = threading.Event()
+        """Set once the abandonment is complete."""
+        self._has_returned = False
+        self._lock = threading.Lock()
+        self._ident = threading.get_ident()
+        self._grace = grace
+        self._warn_at = now + limits.due
+        self._warning_interval = max(MIN_WARNING_INTERVAL_SECONDS, limits.due)
+        self._limit_at = math.inf if limits.time_limit is None else now + limits.time_limit
+        self._check_at = now + CHECK_SECONDS if limits.is_canceled or limits.must_yield else math.inf
+        self._abandon_at = math.inf
+        self._abandon_for: StopReason | None = None
 
     @property
-    def at(self) -> float:
+    def next_at(self) -> float:
         """When `attend` has to be called next."""
-        return min(self._step_at, self._check_at)
+        return min(self._warn_at, self._limit_at, self._check_at, self._abandon_at)
 
-    def __enter__(self) -> Self:
-        self._watchdog.add(self)
-        return self
-
-    def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._watchdog.discard(self)
-        with self._stop_lock:
-            self._has_ended = True
-        if not self._outcome_lock.acquire(blocking=False):
-            self._watchdog.clock.wait(self._given_up, math.inf)
-            raise WorkAbandoned from error
-        if self._stop_reason == CANCELED:
-            raise WorkCanceled
-        if error is not None and self._stop_reason:
-            # For an async job, the cancellation's traceback shows where it was.
-            error = (isinstance(error, LeadershipLost) and error.__context__) or error
-            raise TimeLimitExceeded(TIME_LIMIT_EXCEEDED) from trim_traceback(error)
+    @property
+    def is_canceled(self) -> bool:
+        """Whether an operator has canceled this call."""
+        return bool(self.limits.is_canceled and self.limits.is_canceled())
 
     def where(self) -> str:
         """Describe the line that the job is executing."""
-        return describe_stack(self._thread)
+        return describe_stack(self._ident)
 
-    def attend(self, now: float) -> None:
-        """Take the steps that are due. Called by the watchdog.
+    def attend(self, now: float) -> StopReason | None:
+        """Take the steps that are due. Return the reason to abandon the job, once its grace period is over.
 
         After the host was suspended, several may be due together. The job then gets one warning and its full grace.
         """
-        if self._is_canceled and self._check_at < math.inf:
-            self._check_at = now + CANCEL_CHECK_SECONDS
-            if self._is_canceled() and self._stop(CANCELED):
-                self._check_at = math.inf
-                self._steps = steps(now, due=math.inf, limit=0.0, grace=self._grace)
-                self._step_at, self._step = next(self._steps)
-        while now >= self._step_at:
-            step, (self._step_at, self._step) = self._step, next(self._steps)
-            match step:
-                case Step.WARN if now < self._step_at:
-                    self._warn(now - self._started_at, self.where())
-                case Step.STOP:
-                    self._give_up_at = now + self._grace
-                    self._stop(TIME_LIMIT_EXCEEDED)
-                case Step.GIVE_UP if now < self._give_up_at:
-                    self._steps = itertools.chain([(self._step_at, self._step)], self._steps)
-                    self._step_at, self._step = self._give_up_at, Step.GIVE_UP
-                case Step.GIVE_UP if self._outcome_lock.acquire(blocking=False):
-                    try:
-                        self._give_up(now - self._started_at, self.where())
-                    finally:
-                        self._given_up.set()
+        if now >= self._warn_at:
+            self._warn(now)
+        if self._check_at < math.inf:
+            self._check_at = now + CHECK_SECONDS
+            self._check(now)
+        if now >= self._limit_at:
+            self._limit_at = math.inf
+            self._stop(StopReason.TIME_LIMIT, now)
+        if now < self._abandon_at:
+            return None
+        self._abandon_at = math.inf
+        self._check_at = math.inf
+        return StopReason.CANCEL if self.is_canceled else self._abandon_for
 
-    def _stop(self, reason: str) -> bool:
-        """Ask the job to stop. Return False if it was asked before, or has ended: its lease may serve the next run."""
-        with self._stop_lock:
-            if self._has_ended or self.lease.lost.is_set():
+    def _warn(self, now: float) -> None:
+        while now >= self._warn_at:
+            self._warn_at += self._warning_interval
+            self._warning_interval *= 2
+        self.limits.warn(now - self.started_at, self.where())
+
+    def _check(self, now: float) -> None:
+        if self.is_canceled:
+            self._stop(StopReason.CANCEL, now)
+        elif self.limits.must_yield and self.limits.must_yield():
+            self._stop(StopReason.TERM_LOST, now)
+
+    def _stop(self, reason: StopReason, now: float) -> None:
+        """Ask the job to stop, and start its grace period. The first reason is kept."""
+        if self._abandon_for:
+            return
+        self._abandon_for = reason
+        self._abandon_at = now + self._grace
+        with self._lock:  # once the job has returned, its lease may serve the next run
+            if not (self._has_returned or self.lease.lost.is_set()):
+                self.stopped_by = reason
+                self.lease.ask_to_stop(reason.value)
+
+    def mark_returned(self) -> None:
+        """Note that the job has returned. From now on it is neither stopped nor abandoned."""
+        with self._lock:
+            self._has_returned = True
+
+    def mark_abandoned(self) -> bool:
+        """Note that the job is abandoned. Return False if it has returned first, or was abandoned before."""
+        with self._lock:
+            if self._has_returned or self.is_abandoned:
                 return False
-            self._stop_reason = reason
-            self.lease.ask_to_stop(reason)
+            self.is_abandoned = True
             return True
 
 
@@ -185,53 +186,66 @@ class WatchdogThread:
     Args:
         clock: the run's clock.
         start: runs a function on a new thread.
+        abandon: called with a job whose grace period is over.
     """
 
-    def __init__(self, clock: Clock, start: Callable[[Callable[[], None]], object]) -> None:
-        self.clock, self._start = clock, start
-        self._watches = dict[WorkDeadline, None]()  # each dict operation is atomic
-        self._wake, self._wake_at, self._closed = threading.Event(), math.inf, False
+    def __init__(
+        self,
+        clock: Clock,
+        start: Callable[[Callable[[], None]], threading.Thread],
+        abandon: Callable[[WatchedCall, StopReason], object],
+    ) -> None:
+        self.thread: threading.Thread | None = None
+        self._clock = clock
+        self._start = start
+        self._abandon = abandon
+        self._calls = dict[WatchedCall, None]()  # each dict operation is atomic
+        self._wake = threading.Event()
+        self._wake_at = math.inf
         self._starting = threading.Lock()
-        self._started = False
+        self._is_closed = False
 
-    def add(self, watch: WorkDeadline) -> None:
-        """Start watching a job."""
-        self._watches[watch] = None
-        if watch.at == math.inf:
-            return
-        with self._starting:
-            started, self._started = self._started, True
-        if not started:
-            self._start(self._run)
-        elif watch.at < self._wake_at:
+    @property
+    def calls(self) -> tuple[WatchedCall, ...]:
+        """The calls that have not returned, including abandoned ones."""
+        return tuple(self._calls)
+
+    def add(self, call: WatchedCall) -> None:
+        """Start watching a job.
+
+        Raises:
+            RuntimeError: the process is out of threads. The job must not run unwatched, and the next one tries again.
+        """
+        if call.next_at < math.inf:
+            with self._starting:
+                if self.thread is None:
+                    self.thread = self._start(self._run)
+        self._calls[call] = None
+        if call.next_at < self._wake_at:
             self._wake.set()
 
-    def discard(self, watch: WorkDeadline) -> None:
+    def discard(self, call: WatchedCall) -> None:
         """Stop watching a job."""
-        self._watches.pop(watch, None)
-
-    def where(self, lease: Stoppable) -> str:
-        """Describe the line that the job under `lease` is executing; empty if there is no such job."""
-        return next((watch.where() for watch in tuple(self._watches) if watch.lease is lease), "")
-
-    def threads(self, lease: Stoppable | None = None) -> set[int]:
-        """Return the native ids of the threads whose job has not returned: all, or those under `lease`."""
-        return {watch.native_thread for watch in tuple(self._watches) if lease is None or watch.lease is lease}
+        self._calls.pop(call, None)
 
     def close(self) -> None:
         """Stop the thread."""
-        self._closed = True
+        self._is_closed = True
         self._wake.set()
 
     def _run(self) -> None:
-        while not self._closed:
+        while not self._is_closed:
             self._wake.clear()
-            self._wake_at = math.inf  # so that any watch added from now on wakes this thread
-            now = self.clock.now()
-            for watch in tuple(self._watches):
-                watch.attend(now)
-            self._wake_at = min((watch.at for watch in tuple(self._watches)), default=math.inf)
-            self.clock.wait(self._wake, self._wake_at - now)
+            self._wake_at = math.inf  # so that any call added from now on wakes this thread
+            self._attend_all()
+            self._wake_at = min((call.next_at for call in self.calls), default=math.inf)
+            if not self._is_closed:
+                self._clock.wait(self._wake, max(0.0, self._wake_at - self._clock.now()))
+
+    def _attend_all(self) -> None:
+        for call in self.calls:
+            if reason := call.attend(self._clock.now()):
+                self._abandon(call, reason)
 
 
 awaited_coroutines = dict[int, Any]()

@@ -1,6 +1,5 @@
 """`Dispatcher`: the run of a `Scheduler`. One thread polls every job's lease, and each running job has a thread."""
 
-import functools
 import logging
 import math
 import random
@@ -14,26 +13,27 @@ from election.record import State, is_retired
 from election.rules import View, is_own_takeover
 from election.stores import address_of
 from election.term import Note
-from politics.runtime.error_text import describe
 from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
-from politics.runtime.outcome import Ending, MainThreadEnded, Outcome
 from politics.runtime.run import print_if_no_logging
-from politics.runtime.supervisor import Limits
 from politics.scheduling.isolation import must_wait
+from politics.settings import describe_store
 from politics.worker.agenda import Assignment, format_instant, tick_ms
 from politics.worker.attempts import Retry
 from politics.worker.campaign import Announcer
 from politics.worker.cron.agenda import CLOCK_CHECK_SECONDS, TickAgenda
 from politics.worker.cron.job_list import JobListWriter
 from politics.worker.cron.ticks import Tick, TickPolicy
-from politics.worker.executor import AgendaExecutor, RunResult, Work
+from politics.worker.executor import Work, WorkExecutor
 from politics.worker.history.recorder import RunRecorder
 from politics.worker.history.writer import HistoryWriter
+from politics.worker.iteration import IterationRunner, RunResult
 from politics.worker.preference import Preference
-from politics.worker.term import Term
 from politics.worker.yielding import Health, failure_backoff, rerun_pause
 
 log = logging.getLogger("politics")
+
+MAX_SCHEDULES_LOGGED = 20
+"""At start-up, the schedules of any further jobs are logged at DEBUG."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,28 +53,6 @@ class ScheduledJob:
     rules: TickPolicy
     retry: bool | Retry
     limit: float | None = None
-
-
-class JobExecutor(AgendaExecutor):
-    """Runs a scheduled job. No ending is fatal, because the other jobs must continue."""
-
-    def _call(self, job: Callable[[], object], term: Term, limits: Limits) -> Outcome:
-        return replace(_without_exit(super()._call(job, term, limits)), fatal=None)
-
-
-def _without_exit(outcome: Outcome) -> Outcome:
-    """Describe an ending that would stop a `TokenWorker` as one that only concerns its job."""
-    match outcome.error:
-        case SystemExit(code=code):
-            error = RuntimeError(f"the job has called sys.exit({code!r})")
-            error.__cause__ = outcome.error
-            ending = Ending.FAILED if outcome.ending is Ending.EXITED else outcome.ending
-            return Outcome(ending, outcome.seconds, describe(error), error)
-        case KeyboardInterrupt() if outcome.ending is Ending.CANNOT_RUN:
-            return replace(outcome, reason="the job has raised KeyboardInterrupt")
-        case MainThreadEnded():
-            return replace(outcome, reason=str(outcome.error))
-    return outcome
 
 
 class JobWatch(LeaseWatch):
@@ -231,22 +209,15 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         self._max_threads, self.finish_on_stop = threads, finish_on_stop
         self._running: dict[JobWatch, Tick] = {}
         """The ticks that were started here. Only the polling thread uses it, and it removes those that have ended."""
-        self._executors = {watch.name: self._executor_for(watch) for watch in self._watches}
+        self._runners = {watch.name: self._runner_for(watch) for watch in self._watches}
+        self._store_name = describe_store(register)
 
-    def _executor_for(self, watch: JobWatch) -> JobExecutor:
-        return JobExecutor(
-            watch.name,
-            watch.job.work,
-            watch.agenda,
-            self._clock,
-            self._supervisor,
-            retry=watch.job.retry,
-            on_event=self._on_event,
-            recorder=watch.recorder,
-            rng=self._rng,
-            limit=watch.job.limit,
-            on_abandon=functools.partial(self._abandon, watch),
+    def _runner_for(self, watch: JobWatch) -> IterationRunner:
+        job = watch.job
+        executor = WorkExecutor(
+            job.name, job.work, self._supervisor, self._on_event, recorder=watch.recorder, may_exit=False
         )
+        return IterationRunner(executor, watch.agenda, self._clock, retry=job.retry, limit=job.limit, rng=self._rng)
 
     def candidate_for(self, name: str) -> Candidate:
         """Return the candidate for a job's lease. Thread-safe."""
@@ -269,7 +240,10 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         following = {watch.name: watch.rules.following(wall) for watch in self._watches}
         name, first = min(following.items(), key=lambda pair: pair[1] or math.inf)
         when = f"the next is {name} at {format_instant(first)}" if first else "none is due before the year 9999"
-        log.info("%s: jobs: %d; %s", self.group, len(following), when)
+        log.info("%s: jobs: %d; %s; store: %s", self.group, len(following), when, self._store_name)
+        for index, watch in enumerate(self._watches):
+            level = logging.INFO if index < MAX_SCHEDULES_LOGGED else logging.DEBUG
+            log.log(level, "%s: schedule: %s", watch.name, watch.rules.schedule)
         print_if_no_logging(self, f"jobs: {len(following)}; {when}")
 
     def _has_free_thread(self) -> bool:
@@ -287,6 +261,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         """Try the jobs that are due or have changed: the most overdue first, and ties in random order."""
         now, wall, free = self._clock.now(), tick_ms(), self._has_free_thread()
         if self.foreground and not self._supervisor.held and any(watch.abandoned for watch in self._watches):
+            # Only now, so that the other jobs could finish.
             self._end_process()
             return
         self._job_list.check_if_due()
@@ -343,19 +318,13 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
 
     # Also called on the jobs' threads.
 
-    def _abandon(self, watch: JobWatch, lease: LeaseTerm) -> None:
-        """Release the lease of a job that ignored its time limit. `run()` exits once no other job is running."""
-        self._ended.append(watch.mark_abandoned)
-        self._supervisor.release(lease)
-        self._wake.set()
-
     def _serve(self, watch: JobWatch, lease: LeaseTerm) -> None:
         """Run the recorded assignment, and release the lease."""
         assert watch.assignment is not None
         try:
             with self._supervisor.holding(lease):
                 with self._supervisor.finishing(lease), watch.recorder.recording(watch.assignment):
-                    result = self._executors[watch.name].serve(lease, watch.assignment)
+                    result = self._runners[watch.name].serve(lease, watch.assignment)
                 if result.fatal:  # from `on_event`; a job's own ending is never fatal
                     raise result.fatal
                 if watch.assignment.run:

@@ -6,8 +6,9 @@ rerun together, the healthy ones would reach `MAX_CRASHES` too.
 
 from collections.abc import Collection, Iterable
 
-from politics.worker.attempts import MAX_CRASHES, Attempts
+from politics.worker.attempts import MAX_CRASHES
 from politics.worker.cron.state import Tick
+from politics.worker.slots import Cause
 
 CRASHES_BEFORE_SUSPECT = 2
 """One crash is usually a failed host, whose jobs must fail over together. After this many, a job may be the cause."""
@@ -34,6 +35,9 @@ def must_wait(tick: Tick, running: Collection[Tick], waiting: Iterable[Tick] = (
 
 def _recent_crashes(tick: Tick) -> int:
     """Return the job's consecutive crashes, in this tick and in the failed ones before it."""
-    error = tick.failures.error  # the record omits it while it lists skipped ticks, as it does after the fifth crash
-    failed_by_crashing = error.startswith(Attempts(crashes=1).error) if error else tick.attempts.crashes > 0
-    return tick.attempts.crashes + (tick.failures.count if failed_by_crashing else 0)
+    failures = tick.failures
+    # The record omits the error and its cause while it lists skipped ticks, as it does after the fifth crash.
+    is_still_crashing = not failures.error and tick.attempts.crashes > 0
+    if failures.cause is Cause.CRASH or is_still_crashing:
+        return tick.attempts.crashes + failures.count
+    return tick.attempts.crashes

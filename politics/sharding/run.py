@@ -14,8 +14,8 @@ lacks in random order, to avoid contention.
 
 import functools
 import logging
-import math
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Protocol
 
 from election import Event, LeadershipLost, LeasePolicy, LeaseTerm, Register, ask_to_resign
@@ -30,7 +30,8 @@ from politics.runtime.error_text import safe_repr
 from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
 from politics.runtime.outcome import TIME_LIMIT_EXCEEDED, Ending, Outcome
 from politics.runtime.run import print_if_no_logging
-from politics.runtime.supervisor import Limits
+from politics.runtime.time_limits import Limits, Stoppable, StopReason
+from politics.settings import describe_store
 from politics.sharding.balance import (
     RESERVED,
     AskFor,
@@ -97,8 +98,6 @@ class ShardWatch(LeaseWatch):
         """How many times in a row `on_assigned` has raised for this shard."""
         self.offered = False
         """Whether the shard was released because of that, and no other member has kept it since."""
-        self.stop_deadline = math.inf
-        """The deadline for the job to return, once it has been asked to stop."""
 
     def owner(self, now: float) -> Owner | None:
         """Return the last known owner, or None if the shard is free or its lease has expired."""
@@ -134,11 +133,6 @@ class ShardWatch(LeaseWatch):
             self.asked = False
             self.streak.inherit(view.record)
         return self.streak.around(lambda _now: {**owner.note, "asked": True} if self.asked else owner.note)
-
-    def end(self) -> None:
-        """Record that the job has ended."""
-        super().end()
-        self.stop_deadline = math.inf
 
 
 class ShardRun(MultiLeaseRun[ShardWatch]):
@@ -187,6 +181,8 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         self._requested: dict[PolledStore[ShardWatch], tuple[ShardWatch, int]] = {}
         self._logged_shards: tuple[int, ...] = ()
         self._mismatch_log = LogThrottle(log, clock)
+        self._takeover_log = LogThrottle(log, clock)
+        self._store_name = describe_store(register)
 
     @property
     def owned(self) -> tuple[int, ...]:
@@ -196,16 +192,16 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
     # Polling thread.
 
     def _log_start(self) -> None:
-        log.info("%s: waiting for shards", self.group)
+        log.info("%s: waiting for shards; %d in all; store: %s", self.group, self._owner.shards, self._store_name)
         if self.announcer:
             self.announcer.join()
 
     def _poll_leases(self, store: PolledStore[ShardWatch]) -> None:
         self._reap_finished()
-        now, leaving = self._clock.now(), False
+        leaving = False
         for watch in store.watches:
             if watch.lead:
-                leaving |= self._is_leaving(watch, watch.lead, now)
+                leaving |= watch.lead.lost.is_set()
             elif watch.changed:
                 self._poll_shard(watch, wanted=False)
         while not self._stop.is_set():
@@ -226,21 +222,11 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
     def _seconds_until_next(self, store: PolledStore[ShardWatch]) -> float:
         return max(0.0, store.next_poll_at - self._clock.now())
 
-    def _is_leaving(self, watch: ShardWatch, lease: LeaseTerm, now: float) -> bool:
-        """Return whether a shard's job has to stop, and abandon the lease if its grace period is over."""
-        if not lease.lost.is_set():
-            return False
-        watch.stop_deadline = min(watch.stop_deadline, now + self.grace)
-        if now >= watch.stop_deadline:
-            if lease.reason == TIME_LIMIT_EXCEEDED:
-                self._supervisor.kill_children(lease)
-                watch.streak.fail(TIME_LIMIT_EXCEEDED)
-            self._supervisor.give_up(lease)
-            self._supervisor.release(lease)  # shutdown must not wait for this job a second time
-            watch.mark_abandoned()
-            if self.foreground and lease.reason == TIME_LIMIT_EXCEEDED:
-                self._end_process()
-        return True
+    def _log_takeover(self, watch: ShardWatch) -> None:
+        """Warn once per dead member, not for each of its shards."""
+        record = watch.takeovers.silent_leader
+        if record and self._takeover_log.due(f"{record.host}:{record.pid}"):
+            watch.takeovers.warn(self.group)
 
     def _next_move(self, store: PolledStore[ShardWatch]) -> Move | None:
         """Return the next move for the shards on one server, identified by their index in `store.watches`.
@@ -320,16 +306,18 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         """Run a shard's job while it is owned, then release its lease."""
         shard = watch.shard
         term = Term(lease, Assignment(shard, f"shard {shard}", takeover=watch.takeover))
+        # Another member is waiting for the shard, so a hook or job that ignores `term.lost` is abandoned too.
+        limits = Limits(must_yield=lease.lost.is_set, on_abandon=functools.partial(self._report_hang, watch, term))
         try:
             with self._supervisor.holding(lease):
-                error = self._supervisor.call_hook(self._worker.on_assigned, lease, shard, term)
+                error = self._supervisor.call_hook(self._worker.on_assigned, lease, shard, term, limits=limits)
                 try:
                     if not self._leaves_to_others(watch, term, error):
-                        self._run_job(watch, term)
+                        self._run_job(watch, term, replace(limits, time_limit=self._limit))
                     if lease.reason == TIME_LIMIT_EXCEEDED:  # another member may do better
                         watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll
                 finally:
-                    self._supervisor.call_hook(self._worker.on_revoked, lease, shard)
+                    self._supervisor.call_hook(self._worker.on_revoked, lease, shard, limits=limits)
                     watch.asked = lease.reason == RESIGN_REQUESTED
         finally:
             self._ended.append(watch.end)
@@ -351,14 +339,13 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll + extra
         return True
 
-    def _run_job(self, watch: ShardWatch, term: Term) -> None:
+    def _run_job(self, watch: ShardWatch, term: Term, limits: Limits) -> None:
         """Run the job until the shard is lost, restarting it with backoff after a failure.
 
         A failure does not move the shard. The other member would hand over a healthy shard in exchange, and with a
         fault in the data the swapping would never end.
         """
         call, job, failures = self._supervisor.call, functools.partial(self._work_on, watch.shard, term), 0
-        limits = Limits(self._limit, grace=math.inf)  # `_is_leaving` abandons the job, as it does during a handover
         while not term.lost.is_set():
             watch.streak.start()
             failures, pause = self._after_job(watch, term, call(job, term._lease, term.label, limits), failures)
@@ -378,6 +365,8 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
                 return failures, pause
             case Ending.INTERRUPTED if not isinstance(outcome.error, LeadershipLost):  # which is how every shard ends
                 self._report(EventKind.SLOT_INTERRUPTED, logging.WARNING, "was interrupted", term, outcome)
+            case Ending.ABANDONED:  # `_report_hang` has reported it
+                log.warning("%s: the abandoned job of %s has finally returned", self.group, term.label)
         return 0, None
 
     def _report(self, kind: EventKind, level: int, what: str, term: Term, outcome: Outcome) -> None:
@@ -385,3 +374,18 @@ class ShardRun(MultiLeaseRun[ShardWatch]):
         event = Event(kind, term.name, term.fence, seconds=outcome.seconds, reason=safe_repr(outcome.error))
         fields = emit_event(self._on_event, event)
         log.log(level, "%s: %s %s", self.group, term.label, what, extra=fields, exc_info=outcome.error)
+
+    # The watchdog's thread.
+
+    def _report_hang(self, watch: ShardWatch, term: Term, outcome: Outcome) -> None:
+        watch.streak.end(outcome)
+        event = Event(EventKind.SLOT_FAILED, term.name, term.fence, seconds=outcome.seconds, reason=outcome.reason)
+        message = "%s: %s failed: %s, and the job is still running; releasing its lease%s"
+        fields = emit_event(self._on_event, event)
+        log.error(message, self.group, term.label, outcome.reason, outcome.where, extra=fields)
+
+    def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
+        """Also exit the process after a time limit. Without one, the application has not asked for that."""
+        super()._after_abandon(lease, reason)
+        if self.foreground and reason is StopReason.TIME_LIMIT:
+            self._end_process()

@@ -15,7 +15,7 @@ from politics.sharing.consumer import CoordinatorInfo
 from politics.sharing.progress import Progress, decode_progress
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import CRASHES
-from politics.worker.slots import DROPPED, ERROR, FAILURES, INTERRUPTIONS, SUCCEEDED, Failures
+from politics.worker.slots import CAUSE, DROPPED, ERROR, FAILURES, INTERRUPTIONS, SUCCEEDED, Cause, Failures
 
 # Metadata keys in the lease record. They are shared with older versions and must not change.
 COORDINATOR_KEY = "dealer"
@@ -31,7 +31,7 @@ FAILED_KEY = "bad"
 MAX_METADATA_CHARS = 590
 """Metadata of this length fits into any record."""
 OMITTED_FOR_SPACE = (
-    ("skipped", "due", ERROR),
+    ("skipped", "due", ERROR, CAUSE),
     (INTERRUPTIONS, DROPPED, FAILURES, SUCCEEDED),
     (EXTRA_HOSTS_KEY,),
     (CRASHES, "errors"),
@@ -186,17 +186,19 @@ class ItemAgenda:
         self._inner.begin(assignment.state)
         self.note = assignment.note if isinstance(assignment.note, ItemMetadata) else None
 
-    def end(self, assignment: Assignment, error: str = "", retry_in: float | None = None) -> Assignment:
+    def end(
+        self, assignment: Assignment, error: str = "", retry_in: float | None = None, cause: Cause = Cause.ERROR
+    ) -> Assignment:
         """Record that all items of the round are done, or that the round has failed."""
-        return self._close_round(self._inner.end(assignment.state, error, retry_in))
+        return self._close_round(self._inner.end(assignment.state, error, retry_in, cause))
 
     def cancel(self, assignment: Assignment) -> Assignment:
         """Record that the round has ended early."""
         return self._close_round(self._inner.cancel(assignment.state))
 
-    def retry(self, assignment: Assignment, error: str) -> Assignment:
+    def retry(self, assignment: Assignment, error: str, cause: Cause = Cause.ERROR) -> Assignment:
         """Count a failure of the round itself, such as that of `on_elected`. Its progress is kept."""
-        inner = self._inner.retry(assignment.state, error)
+        inner = self._inner.retry(assignment.state, error, cause)
         if self.note is None:
             return self._with_items(inner, lost=False)
         return replace(inner, state=inner, note=self.note.around(inner.note))

@@ -16,8 +16,10 @@ from election import Event, LeasePolicy
 from election.clock import Clock
 from election.events import EventKind, emit_event
 from election.retries import LogThrottle
-from politics.runtime.outcome import TIME_LIMIT_EXCEEDED
+from politics.runtime.error_text import shorten
+from politics.runtime.outcome import Ending, Outcome
 from politics.runtime.run import EXIT_TIMED_OUT
+from politics.runtime.time_limits import Limits, Stoppable, StopReason
 from politics.sharing.agenda import ItemAgenda
 from politics.sharing.assignment_table import AssignmentTable, ItemOutcome, ReturnedItem, first_fence
 from politics.sharing.connections import LocalConnection, Network
@@ -28,7 +30,9 @@ from politics.worker.agenda import Agenda, Assignment, format_instant
 from politics.worker.attempts import MAX_CRASHES
 from politics.worker.campaign import TokenRun, Worker, log
 from politics.worker.cron.schedule import to_datetime
-from politics.worker.executor import RunResult, Work, WorkExecutor, write_metadata
+from politics.worker.executor import Work, WorkExecutor, is_done
+from politics.worker.iteration import RunResult, write_metadata
+from politics.worker.slots import MAX_ERROR_BYTES
 from politics.worker.term import Term
 from politics.worker.yielding import Health, failure_backoff, should_yield
 
@@ -98,15 +102,9 @@ class SharedRun(TokenRun):
         self._fence = 0
         super().__init__(worker, self._coordinate, self._items, **dependencies)
         self._bucket_worker = worker
-        retry = worker.on_error == "retry"
+        self._bucket_limit = limit
         self._bucket_executor = WorkExecutor(
-            worker.group,
-            work,
-            self._supervisor,
-            retry=retry,
-            limit=limit,
-            on_event=self._on_event,
-            kinds=BUCKET_EVENT_KINDS,
+            worker.group, work, self._supervisor, self._on_event, kinds=BUCKET_EVENT_KINDS
         )
         name = f"politics-{worker.group}-buckets"
         self._work_thread = self._add_thread(self._work, name)
@@ -116,12 +114,6 @@ class SharedRun(TokenRun):
         """Set `lost` on the current bucket, and end the run once its outcome is reported."""
         self._consumer.ask_to_stop(reason)
         super().ask_to_stop(reason)
-
-    def give_up(self) -> bool:
-        """Abandon the current bucket and the lease while the job still runs. Return False if neither is held."""
-        working = self._has_running_work()
-        self._consumer.close()
-        return super().give_up() or working
 
     # Campaign thread.
 
@@ -221,9 +213,7 @@ class SharedRun(TokenRun):
         health, poll = Health(), self._bucket_worker.policy.poll
         try:
             while item := self._consumer.take():
-                # Attempts are not counted per bucket, so it is rerun at most once.
-                term, settle = self._term(item), functools.partial(self._settle_bucket, item)
-                result = self._bucket_executor.perform(term, settle, reruns_left=not term.takeover)
+                result = self._run_bucket(item)
                 if result.fatal and not self.failure:
                     self._fail(result.fatal)  # the next `take` reports the bucket, and returns None
                 health = health.after_run(done=result.done, failed=result.failed)
@@ -234,16 +224,34 @@ class SharedRun(TokenRun):
             self._consumer.close()  # lets another worker take the bucket
             raise
 
-    def _settle_bucket(self, item: ItemTerm, result: RunResult, abandoned: bool) -> RunResult:
-        """Report a bucket to the leader. If it hangs, exit: the work thread is stuck and cannot take another."""
-        unfinished = ItemOutcome.FAILED if result.failed else ItemOutcome.INTERRUPTED
-        item.result = result.error or None  # older leaders ignore it, whereas they would reject a new outcome
-        self._consumer.end(item, ItemOutcome.DONE if result.done else unfinished)
-        if abandoned:
-            self._consumer.ask_to_stop(TIME_LIMIT_EXCEEDED)
-            self._consumer.take()  # sends the report
-            self._fail(SystemExit(EXIT_TIMED_OUT))
-        return result
+    def _run_bucket(self, item: ItemTerm) -> RunResult:
+        """Run the job, and finish with its outcome. If it does not stop, the supervisor calls `finish` in its place."""
+        term = self._term(item)
+        finish = functools.partial(self._finish_bucket, item, term)
+        limits = Limits(time_limit=self._bucket_limit, on_abandon=finish, release=self._consumer.close)
+        return finish(self._bucket_executor.run(term, limits))
+
+    def _finish_bucket(self, item: ItemTerm, term: Term, outcome: Outcome) -> RunResult:
+        """Report the end of a bucket in the log, and to the leader."""
+        retry = self._bucket_worker.on_error == "retry"
+        done = is_done(outcome.ending, retry, reruns_left=not term.takeover)  # attempts are not counted per bucket
+        self._bucket_executor.report_end(term, outcome, done=done, plan="" if done else "it will be reassigned")
+        if outcome.ending is Ending.ABANDONED:  # the leader was told at the time
+            return RunResult(done)
+        unfinished = ItemOutcome.INTERRUPTED
+        if outcome.is_failure:
+            unfinished = ItemOutcome.FAILED
+            # Older leaders ignore this, whereas they would reject a new outcome.
+            item.result = shorten(outcome.summary, MAX_ERROR_BYTES)
+        self._consumer.end(item, ItemOutcome.DONE if done else unfinished)
+        if outcome.still_running:
+            self._consumer.ask_to_stop(outcome.reason)
+            self._consumer.take()  # sends the report, which the work thread cannot
+        return RunResult(done, outcome.is_failure, fatal=outcome.fatal or self._bucket_executor.hook_exit)
+
+    def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
+        """Stop the worker, also in the background: its only work thread is stuck, and cannot take another bucket."""
+        self._fail(SystemExit(EXIT_TIMED_OUT))
 
     def _term(self, item: ItemTerm) -> Term:
         """Build the `Term` that the job receives for a bucket."""

@@ -19,12 +19,14 @@ from election.term import Note
 from politics.runtime.outcome import CANCELED
 from politics.worker.attempts import Attempts, implies_crash
 from politics.worker.cron.schedule import to_datetime
-from politics.worker.slots import Failures, Slot, Turn, learn, may_be_lost, next_turn, schedule_retry
-from politics.worker.triggers import cancels, triggers_after
+from politics.worker.slots import Cause, Failures, Slot, Turn, learn, may_be_lost, next_turn, schedule_retry
+from politics.worker.triggers import cancels, number_after_cancel, triggers_after
 
 TRIGGER, CANCEL, VOID = "trigger", "cancel", "void"
 """Keys of a lease record's orders (operator commands), which pass from leader to leader. `politics trigger` and
 `politics cancel` request and stop a run (see `triggers.py`). `politics forget` writes a tick from a wrong clock."""
+ABANDONED = "abandoned"
+"""The order that names a canceled run whose job is still running without the lease. See `abandoned.py`."""
 RESUMED = "resumed"
 """The order that replaces a schedule's pause: when it ended, in Unix milliseconds on the operator's clock."""
 COMMAND_CHECK_SECONDS = 1.0
@@ -113,7 +115,9 @@ class Agenda(Protocol):
         """Mark an assignment as started. It has been recorded, and its skips have been reported."""
         ...
 
-    def end(self, assignment: Assignment, error: str = "", retry_in: float | None = None) -> Assignment:
+    def end(
+        self, assignment: Assignment, error: str = "", retry_in: float | None = None, cause: Cause = Cause.ERROR
+    ) -> Assignment:
         """Mark an assignment as finished. Return what to record, including any iterations that it overran.
 
         `retry_in` schedules a retry in that many seconds, unless the next iteration comes first.
@@ -124,7 +128,7 @@ class Agenda(Protocol):
         """Like `end`, for a run that an operator has stopped. It counts as neither a success nor a failure."""
         ...
 
-    def retry(self, assignment: Assignment, error: str) -> Assignment:
+    def retry(self, assignment: Assignment, error: str, cause: Cause = Cause.ERROR) -> Assignment:
         """Count a failure that the next leader will retry. Return what to record."""
         ...
 
@@ -183,6 +187,9 @@ class SlotAgenda:
             known, self._length, now,
             rerun=self._rerun, lost=lost, crashed=crashed, paused=paused, triggered=triggered, canceled=canceled,
         )  # fmt: skip
+        if known is None or turn.slot.number != known.number:
+            number = number_after_cancel(orders.get(CANCEL), turn.slot.number)
+            turn = replace(turn, slot=replace(turn.slot, number=number))
         paused &= turn.run and not triggered
         if paused:
             turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
@@ -198,11 +205,13 @@ class SlotAgenda:
         """Mark the slot as started."""
         self._slot, self._started_ms = assignment.state, wall_ms()
 
-    def end(self, assignment: Assignment, error: str = "", retry_in: float | None = None) -> Assignment:
+    def end(
+        self, assignment: Assignment, error: str = "", retry_in: float | None = None, cause: Cause = Cause.ERROR
+    ) -> Assignment:
         """Mark the slot as done."""
         slot = assignment.state
         succeeded = slot.succeeded if error else self._started_ms
-        self._slot = replace(slot, done=True, failures=slot.failures.after(error), succeeded=succeeded)
+        self._slot = replace(slot, done=True, failures=slot.failures.after(error, cause), succeeded=succeeded)
         if retry_in is not None:
             self._slot = schedule_retry(self._slot, self._clock.now() + retry_in)
         return _slot_assignment(Turn(self._slot, run=False))
@@ -212,10 +221,10 @@ class SlotAgenda:
         slot = self._slot = replace(assignment.state, done=True)
         return _slot_assignment(Turn(slot, run=False))
 
-    def retry(self, assignment: Assignment, error: str) -> Assignment:
+    def retry(self, assignment: Assignment, error: str, cause: Cause = Cause.ERROR) -> Assignment:
         """Count a failure, and leave the slot unfinished."""
         slot = assignment.state
-        self._slot = replace(slot, failures=slot.failures.after(error), attempts=slot.attempts.after_error())
+        self._slot = replace(slot, failures=slot.failures.after(error, cause), attempts=slot.attempts.after_error())
         return _slot_assignment(Turn(self._slot, run=False))
 
     def seconds_until_next(self) -> float:

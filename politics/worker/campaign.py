@@ -4,10 +4,10 @@ import logging
 from collections.abc import Callable
 from typing import Protocol
 
-from election import Candidate, Event, LeasePolicy, LeaseTerm
+from election import Candidate, LeasePolicy, LeaseTerm
 from election.clock import Clock
 from election.durations import Duration, to_seconds
-from election.events import EventKind, OnEvent
+from election.events import OnEvent
 from election.record import Record, State
 from election.retries import LogThrottle
 from election.rules import View, is_own_takeover
@@ -15,17 +15,18 @@ from election.term import Note
 from politics.peers.peer import Peer
 from politics.runtime.error_text import safe_repr
 from politics.runtime.outcome import classify, classify_before_job
-from politics.runtime.run import print_if_no_logging
 from politics.runtime.single_lease import LeaseRun
 from politics.runtime.user_code import user_code
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import Retry, read_on_error
-from politics.worker.executor import AgendaExecutor, Work
+from politics.worker.executor import Work, WorkExecutor
 from politics.worker.history.recorder import RunRecorder
 from politics.worker.history.writer import HistoryWriter
+from politics.worker.iteration import IterationRunner
 from politics.worker.preference import Preference
 from politics.worker.slots import Rivals
 from politics.worker.term import Term
+from politics.worker.term_log import TermLog
 from politics.worker.yielding import Health, releases_unused, should_yield, waits_after_term
 
 log = logging.getLogger("politics")
@@ -79,6 +80,7 @@ class TokenRun(LeaseRun):
         rng: returns a random number in [0, 1), for retry jitter.
         history: writes the run history.
         limit: the job's time limit in seconds, or None.
+        settings: the schedule and the store, for the first line of the log.
     """
 
     rehearsed = True
@@ -98,6 +100,7 @@ class TokenRun(LeaseRun):
         rng: Callable[[], float],
         history: HistoryWriter,
         limit: float | None = None,
+        settings: str = "",
     ) -> None:
         super().__init__(worker.group, to_seconds(worker.grace, "grace"), clock, rng)
         self.announcer, self.finish_on_stop = announcer, worker.finish_on_stop
@@ -105,31 +108,29 @@ class TokenRun(LeaseRun):
         self._preference = Preference(worker.leader_priority, clock)
         self._worker, self._candidate, self._agenda = worker, candidate, agenda
         self._assignment: Assignment | None = None
-        self._me, self._rivals, self._logged_units = candidate.id, Rivals(candidate.id), set[str]()
+        self._me = candidate.id
+        self._rivals = Rivals(candidate.id)
+        self._settings = settings
+        self._term_log = TermLog(worker.group, candidate.id, agenda)
         self._eligible_errors = LogThrottle(log, clock)
         self._iteration_length = to_seconds(worker.iteration_length, "iteration_length")
         self._health, self._head_start = Health(), 0.0
         self._recorder = RunRecorder(worker.group, history)
         self.call_when_finished(history.close)
-        self._executor = AgendaExecutor(
-            worker.group,
-            work,
+        self._runner = IterationRunner(
+            WorkExecutor(worker.group, work, self._supervisor, on_event, recorder=self._recorder),
             agenda,
             clock,
-            self._supervisor,
             retry=False if self.delegates_work else read_on_error(worker.on_error),
-            on_event=on_event,
-            recorder=self._recorder,
-            rng=rng,
             limit=limit,
-            on_abandon=self._abandon,
+            rng=rng,
             explain_overrun=self._explain_overrun,
         )
 
     # The main path, in the order in which it runs.
 
     def _main(self) -> None:
-        log.info("%s: waiting to be elected", self.group)
+        log.info("%s: waiting to be elected; %s", self.group, self._settings)
         if self.announcer:
             self.announcer.join()
         self._campaign()
@@ -139,10 +140,12 @@ class TokenRun(LeaseRun):
         self._agenda.learn(view, self._me)
         self._recorder.observe(view, self._me)
         self._rivals.observe(view.record)
-        self._log_leader(view.record)
+        self._term_log.observe(view.record)
         eligible = not self._stop.is_set() and self._is_eligible()
         self._preference.observe(view.record, eligible=eligible)
         if not eligible:
+            if not self._stop.is_set() and self._clock.now() >= view.free_at(self._worker.policy):
+                self._term_log.leaderless()
             return None
         if self._assignment is None or not is_own_takeover(view, self._me):
             self._bid(view.record)
@@ -158,13 +161,13 @@ class TokenRun(LeaseRun):
         term = Term(lease, assignment)
         with self._supervisor.holding(lease):  # releases the lease on exit
             self._announce(lease)
-            self._log_elected(term)
+            self._term_log.elected(self, term)
             yielded = self._call_on_elected(lease, term, assignment) and self._run_iterations(lease, assignment)
             was_asked = bool(lease.reason)  # e.g. by `politics resign`
             reason = lease.reason or self._end_reason(lease, yielded)
             has_bid = self._preference.end_term(lease, again=not self._agenda.keeps_lease)
-        self._announce(None)
-        self._log_ended(term, self._clock.now() - elected_at, reason)
+        is_routine = reason == ITERATION_OVER_REASON
+        self._term_log.ended(term, self._clock.now() - elected_at, reason, is_routine=is_routine)
         self._supervisor.call_hook(self._worker.on_lost, lease, term)  # after the release, because it may be slow
         pause, self._head_start = waits_after_term(
             self._health,
@@ -180,8 +183,9 @@ class TokenRun(LeaseRun):
         try:
             error = self._supervisor.call_hook(self._worker.on_elected, lease, term)
         except BaseException as fatal:  # count the attempt, or every restart would begin with the same one
+            outcome = classify_before_job(fatal, "on_elected", stopped=lease.lost.is_set())
             with self._recorder.recording(assignment):
-                self._executor.serve(lease, assignment, ended=classify_before_job(fatal, stopped=lease.lost.is_set()))
+                self._runner.serve_without_job(lease, assignment, outcome)
             raise
         self._health = self._health.after_election(error)
         if self._health.hook_error:
@@ -191,7 +195,7 @@ class TokenRun(LeaseRun):
 
     def _run_iterations(self, lease: LeaseTerm, assignment: Assignment | None) -> bool:
         """Run one iteration, or several if the agenda keeps the lease. Return whether failures made us yield."""
-        executor, earlier_failures = self._executor, self._health.failures
+        earlier_failures = self._health.failures
         while assignment and self._run_iteration(lease, assignment):
             if self._health.hook_error and assignment.run and self._agenda.keeps_lease:
                 break
@@ -199,15 +203,16 @@ class TokenRun(LeaseRun):
             failures = self._health.failures
             if failures > earlier_failures and should_yield(failures, rivals=self._rivals.seen or self._has_peers()):
                 return True
-            if not executor.wait_for_next(lease, unless=self._preference.is_outbid) or not self._stays_leader(lease):
+            is_leading = self._runner.wait_for_next(lease, unless=self._preference.is_outbid)
+            if not (is_leading and self._stays_leader(lease)):
                 break
-            assignment = executor.next(lease)
+            assignment = self._runner.next(lease)
         return False
 
     def _run_iteration(self, lease: LeaseTerm, assignment: Assignment) -> bool:
         """Serve one assignment. Return False if leadership ended first, or it is left to the next leader."""
         with self._supervisor.finishing(lease), self._recorder.recording(assignment):
-            result = self._executor.serve(lease, assignment, self._health.hook_error)
+            result = self._runner.serve(lease, assignment, self._health.hook_error)
         if result.fatal:
             raise result.fatal
         if assignment.run:
@@ -254,39 +259,19 @@ class TokenRun(LeaseRun):
     def _has_peers(self) -> bool:
         return bool(self.announcer and self.announcer.peers())
 
-    # Jobs that do not stop.
+    # Reporting.
 
     def _explain_overrun(self, where: str) -> str:
         """Return the end of the warning about a slow iteration, given the job's current line."""
         return where
 
-    def _abandon(self, lease: LeaseTerm) -> None:
-        super()._abandon(lease)
+    def _resign(self, lease: LeaseTerm) -> None:
+        super()._resign(lease)
         self._announce(None)
-
-    def give_up(self) -> bool:
-        """Release the lease although the job is still running. Return False if we are not the leader."""
-        if released := super().give_up():
-            self._announce(None)
-        return released
-
-    # Reporting.
 
     def _announce(self, lease: LeaseTerm | None) -> None:
         if self.announcer:
             self.announcer.set_term(lease)
-
-    def _log_elected(self, term: Term) -> None:
-        event = Event(EventKind.ELECTED, self.group, term.fence, **term.event_fields)
-        message = f"elected leader (fence {term.fence}, {term.label})"
-        log.info("%s: %s", self.group, message, extra=event.fields)
-        print_if_no_logging(self, message)
-
-    def _log_ended(self, term: Term, seconds: float, reason: str) -> None:
-        event = Event(EventKind.ENDED, self.group, term.fence, **term.event_fields, seconds=seconds, reason=reason)
-        message = "%s: leadership ended after %.1f s (fence %d): %s"
-        why = "the iteration is over" if reason == ITERATION_OVER_REASON else reason
-        log.info(message, self.group, seconds, term.fence, why, extra=event.fields)
 
     def _end_reason(self, lease: LeaseTerm, yielded: bool) -> str:
         """Return why we end the term voluntarily. These strings are the `reason` of an event, so they are API."""
@@ -299,19 +284,3 @@ class TokenRun(LeaseRun):
         if self._preference.is_outbid(lease):
             return "a preferred worker is available"
         return "not eligible any more" if self._agenda.keeps_lease else ITERATION_OVER_REASON
-
-    def _log_leader(self, record: Record | None) -> None:
-        """Log the first leader that we see. Warn once if a leader uses slots and we use a schedule, or vice versa."""
-        if record is None or record.state is not State.HELD or record.holder == self._me:
-            return
-        if not self._logged_units:
-            log.info("%s: the leader is %s (process %d)", self.group, record.host, record.pid)
-        ours, settings = self._agenda.unit, {"slot": "iteration_length", "tick": "a schedule"}
-        for theirs in settings.keys() & record.note.keys() - {ours, *self._logged_units}:
-            log.warning(
-                "%s: the leader on %s (process %d) uses %s, but this worker uses %s. This is normal during an upgrade. "
-                "If they are different applications, give them different groups, or they will take each other's turns",
-                *(self.group, record.host, record.pid, settings[theirs], settings[ours]),
-            )
-            self._logged_units.add(theirs)
-        self._logged_units.add(ours)

@@ -18,9 +18,8 @@ from typing import Any
 from election.lease import LeasePolicy
 from election.record import Record, State
 from election.rules import View
-from politics.runtime.outcome import TIME_LIMIT_EXCEEDED, WORKER_ENDS
 from politics.worker.attempts import read_attempts
-from politics.worker.slots import read_failures, read_success
+from politics.worker.slots import Cause, read_failures, read_success
 
 BID = "bid"
 """The key of the bid in a record's orders."""
@@ -101,8 +100,7 @@ def ended_a_process(record: Record) -> bool:
     That process may have been this worker's predecessor, whose penalty a restart has erased. A worker remembers any
     other failure of its own, so such a failure in the record is no reason to hold back.
     """
-    error = read_failures(record.note).error
-    return bool(read_attempts(record.note).crashes) or error == TIME_LIMIT_EXCEEDED or error.startswith(WORKER_ENDS)
+    return bool(read_attempts(record.note).crashes) or read_failures(record.note).cause is Cause.EXIT
 
 
 def takeover_delay(standing: Standing, record: Record | None, backoff: float, *, poll: float, longest: float) -> float:

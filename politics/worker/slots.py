@@ -8,11 +8,12 @@ A slot starts every `iteration_length` seconds. The lease record's metadata desc
 - A leader writes its first slot in the compare-and-swap that takes the lease, so every leader's slot is on record.
 - A leader writes `done` before it releases the lease. Otherwise the next leader would run the job again.
 - `failures` (consecutive, across leaders), `error`, `interruptions`, `dropped` and `ok_ms` (the start of the last
-  successful run) are for monitoring. They never decide whether a slot runs, but `priority.py` reads `error` and `ok_ms`
-  to decide who runs it.
+  successful run) are for monitoring, and never decide whether a slot runs.
+- `cause` says whether the last failure ended a process. It and `ok_ms` influence who runs a slot: see `priority.py`.
 - `crashes`, `errors`, `retries` and `retry_ms` count and limit the reruns of a slot. See `attempts.py`.
 """
 
+import enum
 import json
 import math
 from collections.abc import Mapping
@@ -25,12 +26,14 @@ from election.rules import View, is_own_takeover
 from politics.worker.attempts import Attempts, read_attempts
 
 RUNNING, DONE = "running", "done"
-FAILURES, ERROR, INTERRUPTIONS, DROPPED = "failures", "error", "interruptions", "dropped"
+FAILURES, ERROR, CAUSE, INTERRUPTIONS, DROPPED = "failures", "error", "cause", "interruptions", "dropped"
 """The metadata keys for `Failures`. Ticks use them too."""
 SUCCEEDED = "ok_ms"
 """The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
 MAX_ERROR_BYTES = 100
 """The maximum JSON size of an error in the record, which must leave room for operator commands."""
+CAUSE_BYTES = 20
+"""An error is shorter by this much if its cause is recorded too."""
 MAX_LOST_RUNS = 99
 """The counts of interrupted and dropped runs stop here, which bounds their size in the record."""
 MANY_INTERRUPTIONS = 4
@@ -43,6 +46,25 @@ MAX_SLOTS_WITHOUT_YIELDING = 10
 """A worker yields once after this many consecutive slots, even if it knows of no other worker."""
 
 
+class Cause(enum.StrEnum):
+    """What kind of failure an error describes. Decisions depend on this, never on the error's text."""
+
+    ERROR = ""
+    """The job raised, and its process carried on. This is not recorded."""
+    EXIT = "exit"
+    """The job stopped its worker, or hung and was abandoned."""
+    CRASH = "crash"
+    """The job's process died."""
+
+
+_CAUSES_BEFORE_0_5 = {
+    "its process crashed": Cause.CRASH,
+    "its time limit is over": Cause.EXIT,
+    "the worker ends": Cause.EXIT,
+}
+"""How the errors start that earlier releases record without a cause. Those releases read ours in the same way."""
+
+
 @dataclass(frozen=True, slots=True)
 class Failures:
     """What has gone wrong with a job recently, across leaders.
@@ -52,21 +74,25 @@ class Failures:
         error: the first line of the last error.
         interruptions: how often a leader has found a run unfinished without a crash, since a run last ended.
         dropped: the runs that were skipped because the store had lost the record, since a run last ended.
+        cause: the kind of the last error. It is recorded only together with `error`.
     """
 
     count: int = 0
     error: str = ""
     interruptions: int = 0
     dropped: int = 0
+    cause: Cause = Cause.ERROR
 
     @property
     def keeps_being_interrupted(self) -> bool:
         """Whether the job may never finish, e.g. because it outlasts its processes."""
         return self.interruptions >= MANY_INTERRUPTIONS
 
-    def after(self, error: str) -> "Failures":
+    def after(self, error: str, cause: Cause = Cause.ERROR) -> "Failures":
         """Return the state after a run that failed with `error`, or succeeded if `error` is empty."""
-        return Failures(self.count + 1, first_line(error, MAX_ERROR_BYTES)) if error else Failures()
+        if not error:
+            return Failures()
+        return Failures(self.count + 1, first_line(error, error_bytes(cause)), cause=cause)
 
     def after_interruption(self) -> "Failures":
         """Return the state after a run was cut short by a shutdown, a handover or the loss of its lease."""
@@ -79,7 +105,14 @@ class Failures:
     def note(self) -> dict[str, Any]:
         """Return the metadata to store."""
         note = {FAILURES: self.count, ERROR: self.error, INTERRUPTIONS: self.interruptions, DROPPED: self.dropped}
+        if self.error:
+            note[CAUSE] = self.cause.value
         return {key: value for key, value in note.items() if value}
+
+
+def error_bytes(cause: Cause) -> int:
+    """Return the maximum JSON size of an error with this cause."""
+    return MAX_ERROR_BYTES if cause is Cause.ERROR else MAX_ERROR_BYTES - CAUSE_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,19 +195,29 @@ def count_crash(attempts: Attempts, failures: Failures, *, rerun: bool) -> tuple
     attempts = attempts.after_crash()
     if rerun and not attempts.exhausted:
         return attempts, failures
-    return attempts, Failures(failures.count + attempts.crashes, attempts.error)
+    return attempts, Failures(failures.count + attempts.crashes, attempts.error, cause=Cause.CRASH)
 
 
 def read_failures(note: Mapping[str, Any]) -> Failures:
     """Return the failures in a record's metadata."""
     count = _read_count(note, FAILURES, MAX_SLOT_NUMBER)
     error = note.get(ERROR)
+    if not count or not isinstance(error, str):
+        error = ""
+    cause = _read_cause(note, error)
     return Failures(
         count,
-        error=first_line(error, MAX_ERROR_BYTES) if count and isinstance(error, str) else "",
+        error=first_line(error, error_bytes(cause)),
+        cause=cause,
         interruptions=_read_count(note, INTERRUPTIONS, MAX_LOST_RUNS),
         dropped=_read_count(note, DROPPED, MAX_LOST_RUNS),
     )
+
+
+def _read_cause(note: Mapping[str, Any], error: str) -> Cause:
+    if error and note.get(CAUSE) in (Cause.EXIT, Cause.CRASH):
+        return Cause(note[CAUSE])
+    return next((cause for start, cause in _CAUSES_BEFORE_0_5.items() if error.startswith(start)), Cause.ERROR)
 
 
 def _read_count(note: Mapping[str, Any], key: str, limit: int) -> int:

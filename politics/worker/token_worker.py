@@ -4,7 +4,7 @@
 
 1. `token_worker.py`: `TokenWorker._make_run` connects the job, the agenda and the election candidate.
 2. `campaign.py`: once `LeaseRun` has won the lease, `TokenRun._serve` holds it, and releases it at the end.
-3. `executor.py`: `AgendaExecutor.serve` has the `JobSupervisor` call `perform`, and records the outcome in the lease.
+3. `iteration.py`: `IterationRunner.serve` has `executor.py` run `perform`, and records its `Outcome` in the lease.
 4. `agenda.py`: `SlotAgenda` determines which iteration is due, and whether a previous leader left it unfinished.
 
 An iteration is called a slot with `iteration_length`, and a tick with a `schedule` (see `cron/`).
@@ -23,7 +23,7 @@ from politics.runtime.awaitable_results import awaiting_result
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.familiar_names import OtherVerb
 from politics.runtime.validation import check_duration, check_job, check_misspellings, time_limit_of
-from politics.settings import choose_store, open_store
+from politics.settings import choose_store, describe_store, open_store
 from politics.worker.agenda import Agenda, SlotAgenda
 from politics.worker.attempts import Retry
 from politics.worker.campaign import TokenRun
@@ -184,7 +184,13 @@ class GroupWorker(Member, Daemon, Generic[W]):
             "rng": self._jitter_source,
             "history": HistoryWriter(self._register),
             "limit": self._effective_time_limit,
+            "settings": f"{self._describe_timing()}; store: {describe_store(self._register)}",
         }
+
+    def _describe_timing(self) -> str:
+        if self._tick_rules:
+            return f"schedule: {self._tick_rules.schedule}"
+        return f"schedule: every {total_seconds(self.iteration_length, 'iteration_length'):g} s"
 
     def __repr__(self) -> str:
         scheduled = isinstance(self.schedule, str) or getattr(self, "_tick_rules", None)

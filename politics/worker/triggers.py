@@ -7,7 +7,8 @@ to the next leader.
 - `["3f9a01c2", 1767236400000]`: the same, with this `term.tick`. This is a backfill.
 - `41`: start the slot after slot 41 now. Slot numbers only grow, so it needs no id.
 
-`cancel` names its run: the slot number, or the tick's `at`. Both only grow, so the command is never removed.
+`cancel` names its run: the slot number, or the tick's `at`. It is never removed, so no later run may get that number.
+Ticks follow the clock. Slots are numbered with `number_after_cancel`, since a lock erases the slot but keeps commands.
 """
 
 from politics.worker.cron.schedule import YEAR_9999_MS
@@ -16,6 +17,8 @@ MAX_TRIGGER_LENGTH = 64
 """The maximum length of a trigger id. Ids are printable ASCII, so they fit in the record."""
 MAX_BACKFILL_ID_LENGTH = 16
 """A backfill's id is shorter, which leaves room for its tick."""
+SMALLEST_TICK_MS = 10**12
+"""A command with a larger number names a tick, from a time when the group had a schedule."""
 
 
 def read_trigger(name: object) -> str:
@@ -36,6 +39,13 @@ def read_tick_trigger(command: object) -> tuple[str, int | None]:
 def cancels(command: object, run: int | None) -> bool:
     """Return whether `command` cancels the run with this slot number or `at`."""
     return type(command) is int and command == run
+
+
+def number_after_cancel(command: object, number: int) -> int:
+    """Return the number of a new slot that would be `number`: always past the slot that `command` has canceled."""
+    if type(command) is int and number <= command < SMALLEST_TICK_MS:
+        return command + 1
+    return number
 
 
 def triggers_after(command: object, slot: int) -> bool:

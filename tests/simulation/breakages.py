@@ -14,7 +14,7 @@ import election.removal
 import election.rules
 import election.term
 import politics.worker.agenda
-import politics.worker.executor
+import politics.worker.iteration
 from election import Candidate, LeaseTerm, StoreUnavailable
 from election.lease import Lease, LeasePolicy
 from election.record import State
@@ -362,7 +362,7 @@ CAUGHT = (
         "slots",
         "a failed slot that needs a retry counts as done",
         50_000,
-        ((politics.worker.executor, "is_done", lambda ending, _retry, reruns_left: ending is not Ending.INTERRUPTED),),
+        ((politics.worker.iteration, "is_done", lambda ending, _retry, reruns_left: ending is not Ending.INTERRUPTED),),
         JOB_FAILURE_FAULTS,
         first=4,
     ),

@@ -12,7 +12,7 @@ from politics.worker.agenda import Assignment
 from politics.worker.cron import ticks
 from politics.worker.cron.agenda import TickAgenda, TickNote
 from politics.worker.cron.ticks import RAN, RUNNING, Tick, TickPolicy, TickTurn
-from politics.worker.executor import AgendaExecutor
+from politics.worker.iteration import IterationRunner
 from tests.simulation.breakages import LONG_SECONDS, SHORT_SECONDS, Breakage
 from tests.simulation.ticks import LOSSLESS_TICK_FAULTS, TICK_FAULTS, ScheduleChangeWorld, TickWorld
 
@@ -89,7 +89,7 @@ def old_orders(record: Record, found: Record) -> Record:
     return replace(record, orders=found.orders) if found.holder == record.holder else record
 
 
-def pause_comes_too_late(self: AgendaExecutor, lead: LeaseTerm) -> Assignment | None:
+def pause_comes_too_late(self: IterationRunner, lead: LeaseTerm) -> Assignment | None:
     assignment = self._agenda.next(lead.orders)
     return assignment if not assignment.needs_write or self.record(lead, assignment) else None
 
@@ -169,7 +169,7 @@ CAUGHT = (
     tick_breakage(
         "skipped ticks are not reported",
         50_000,
-        (AgendaExecutor, "_report_skipped", lambda *_args: None),
+        (IterationRunner, "_report_skipped", lambda *_args: None),
         seconds=SHORT_SECONDS,
     ),
     tick_breakage(
@@ -210,7 +210,7 @@ CAUGHT = (
     tick_breakage(
         "a pause found while recording a tick does not stop that tick",
         50_000,
-        (AgendaExecutor, "next", pause_comes_too_late),
+        (IterationRunner, "next", pause_comes_too_late),
         rule="orders",
         first=49,
     ),

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 
 import politics.worker.agenda
-import politics.worker.executor
+import politics.worker.iteration
 from election import Event
 from politics import Term
 from politics.ops.overview.control import unfinished_run
@@ -72,7 +72,7 @@ class TickCancelWorld(CanceledRuns, TickRetryWorld):
 
 
 _tick_turn, _slot_turn = ticks.next_turn, slots.next_turn
-HITS_LATER_RUNS = (politics.worker.executor, "cancels", lambda command, _run: command is not None)
+HITS_LATER_RUNS = (politics.worker.iteration, "cancels", lambda command, _run: command is not None)
 BROKEN_RULES = {
     TickCancelWorld: {
         "a canceled tick runs again": (ticks, "next_turn", lambda *a, **k: _tick_turn(*a, **k | {"canceled": False})),

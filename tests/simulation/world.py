@@ -30,7 +30,7 @@ import election.term
 import politics.runtime.run
 import politics.runtime.time_limits
 import politics.runtime.user_code
-import politics.worker.executor
+import politics.worker.iteration
 from election import Candidate, LeaseTerm
 from election.errors import BadRecord
 from election.lease import LeasePolicy
@@ -192,7 +192,7 @@ class World:
         logging.disable(logging.CRITICAL)
         with contextlib.ExitStack() as stack:
             product = (election.term, election.candidate, election.renewer)
-            working = politics.runtime.run, politics.worker.executor, politics.runtime.time_limits
+            working = politics.runtime.run, politics.worker.iteration, politics.runtime.time_limits
             for module in (*product, election.clock, election.runtime.overrides, *working):
                 stack.enter_context(patch.object(module, "threading", Threading()))
             for module in (election.candidate, election.cell):

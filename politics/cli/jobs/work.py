@@ -101,7 +101,7 @@ def work(
     metrics = None if metrics_port is None else _new_metrics()
     if metrics:
         worker.on_end = lambda result: metrics.see(*result)
-    begin: RunFactory = worker.begin
+    begin: RunFactory = functools.partial(worker.begin, foreground=True)
     healthy: Callable[[], bool] = lambda: worker.running  # noqa: E731
     with contextlib.ExitStack() as stack:
         if processes:

@@ -1,21 +1,19 @@
-"""Enforce a job's timeout by exiting its process.
+"""What the `JobSupervisor` needs to enforce a task's `timeout`.
 
 Python cannot kill a thread. An asynchronously raised exception does not interrupt a C call, and may leave locks held.
+So an async task is cancelled, and any other task is stopped by exiting its process.
 """
 
 from __future__ import annotations
 
 import contextlib
-import logging
-import os
+import math
 import signal
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Coroutine, Iterator
+from typing import Any
 
+from election.clock import Clock, LostEvent
 from politics.jobs.job import Job
-from politics.runtime.daemon import EXIT_TIMED_OUT
-
-log = logging.getLogger("politics")
 
 KILL_DELAY_SECONDS = 5.0
 """How long after the timeout SIGALRM kills a process that is still running."""
@@ -28,29 +26,51 @@ class JobTimedOut(TimeoutError):
         super().__init__(f"The job exceeded its timeout of {seconds:g} s")
 
 
+class TaskTerm:
+    """Stands in for a `LeaseTerm` while the supervisor runs a task. The job's own lease is a row in the database."""
+
+    valid = True
+
+    def __init__(self, job: Job, clock: Clock) -> None:
+        self.name = repr(job)
+        self.lost = LostEvent(self)
+        """Set when the task must stop."""
+        self._clock = clock
+        self._stop_reason = ""
+
+    def remaining(self) -> float:
+        """Return infinity: only `ask_to_stop` ends this term."""
+        return math.inf
+
+    def ask_to_stop(self, reason: str) -> None:
+        """Set `lost`, which cancels an async task."""
+        self._stop_reason = self._stop_reason or reason
+        self.lost.wake()
+
+    async def cancel_when_lost(self, work: Coroutine[Any, Any, object]) -> object:
+        """Await a task's coroutine, and cancel it when `lost` is set."""
+        import asyncio  # only async tasks need it
+
+        loop = asyncio.get_running_loop()
+        task = asyncio.current_task()
+        assert task is not None
+        unsubscribe = self.lost.subscribe(lambda: loop.call_soon_threadsafe(task.cancel))
+        if self.lost.is_set():  # while it was waiting for the loop
+            task.cancel()
+        try:
+            return await work
+        finally:
+            unsubscribe()
+
+
 @contextlib.contextmanager
-def exit_process_after(seconds: float, job: Job, report: Callable[[], None]) -> Iterator[None]:
-    """Exit the process if the block takes longer than `seconds`, after recording the failure and calling `report`.
+def killed_after(seconds: float) -> Iterator[None]:
+    """Have the kernel kill this process if the block outlasts `seconds` by `KILL_DELAY_SECONDS`.
 
-    Use this only in a process that runs nothing else.
+    The supervisor cannot act while a C call holds the GIL. Use this only in a process that runs nothing else.
     """
-    first = threading.Lock()  # the timer and the end of the block race for this lock
-
-    def end() -> None:
-        if first.acquire(blocking=False):
-            error = JobTimedOut(seconds)
-            job.__exit__(JobTimedOut, error, None)
-            report()
-            log.error("%r: exiting the process to stop the job", job)
-            os._exit(EXIT_TIMED_OUT)
-
-    timer = threading.Timer(seconds, end)
-    timer.daemon = True
-    timer.start()
     signal.setitimer(signal.ITIMER_REAL, seconds + KILL_DELAY_SECONDS)
     try:
         yield
     finally:
-        timer.cancel()
-        first.acquire()  # if the timer won, block until it exits the process
         signal.setitimer(signal.ITIMER_REAL, 0)

@@ -6,6 +6,8 @@ import contextlib
 import functools
 import inspect
 import logging
+import math
+import os
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -21,13 +23,14 @@ from politics.jobs.notifier import ChangeNotifier
 from politics.jobs.tasks.calls import task_marker
 from politics.jobs.tasks.jobs import Jobs, TaskCall
 from politics.jobs.tasks.receipts import start_awaited_job
-from politics.jobs.tasks.timeouts import JobTimedOut, exit_process_after
+from politics.jobs.tasks.timeouts import JobTimedOut, TaskTerm, killed_after
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.error_text import safe_repr
 from politics.runtime.ignored_settings import warn_of_class_settings
-from politics.runtime.outcome import Ending, Outcome
-from politics.runtime.run import Run
-from politics.runtime.validation import is_async, trim_traceback
+from politics.runtime.outcome import Ending, Outcome, TimeLimitExceeded
+from politics.runtime.run import EXIT_TIMED_OUT, Run
+from politics.runtime.time_limits import Limits, Stoppable, StopReason
+from politics.runtime.validation import is_async
 
 log = logging.getLogger("politics")
 
@@ -109,13 +112,14 @@ class JobWorker(Daemon):
         jobs are released to other workers.
 
         Raises:
-            SystemExit: a job did not finish within `grace` (status 124), and dies with the process.
+            SystemExit: a job did not finish within `grace` of a signal or of its timeout (status 124), and dies with
+                the process.
         """
         run_in_foreground([self], "run()")
 
-    def begin(self, finished: Callable[[], None]) -> Run:
-        """Start the worker in the background, and call `finished` when it has stopped."""
-        return self._start_run(None, finished)
+    def begin(self, finished: Callable[[], None], *, foreground: bool = False) -> Run:
+        """Start the worker, and call `finished` when it has stopped. `foreground`: the process then exits."""
+        return self._start_run(None, finished, foreground)
 
     def _make_run(self, work: None) -> Run:
         return JobRun(self)
@@ -136,23 +140,12 @@ class JobRun(Run):
         self._outage = OutageTracker(log, self.group, self._clock, first=0.1, longest=5.0, store="the database")
         self._log_throttle = LogThrottle(log, self._clock)
         self._notifier, self._claiming = ChangeNotifier(worker.jobs.database), threading.Lock()
-        self._running = dict[Job, None]()
+        self._exits_to_kill_a_job = False
 
     def ask_to_stop(self, reason: str) -> None:
         """Stop claiming jobs, and finish when the running ones have."""
         super().ask_to_stop(reason)
         self._notifier.wake()
-
-    def give_up(self) -> bool:
-        """Release the jobs that are still running. Return whether there were any."""
-        late = list(self._running)
-        for job in late:
-            log.warning("%r did not finish in time: releasing it to another worker", job)
-            with contextlib.suppress(StoreUnavailable):
-                job.release()
-        if self.loop:
-            self.loop.leave(self)  # cancels async jobs
-        return bool(late)
 
     def _main(self) -> None:
         details = self.group, self._worker.concurrency, ", ".join(sorted(self._jobs.tasks))
@@ -178,11 +171,25 @@ class JobRun(Run):
                     ", ".join(others),
                 )
 
+    def _has_running_work(self) -> bool:
+        return bool(self._threads - self._supervisor.stuck_threads - {self._supervisor.watchdog_thread})
+
     def _wait_for_work(self) -> None:
         """Wait for running jobs even if another thread has failed, so that other workers do not repeat them."""
-        while threads := tuple(self._threads):  # a job may have started another one
-            for thread in threads:
-                thread.join()
+        while self._has_running_work() and not self._exits_to_kill_a_job:
+            self._clock.wait(self._wake, math.inf)
+            self._wake.clear()
+        super()._wait_for_work()  # only for `grace`: the abandoned job may be blocking their event loop
+
+    def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
+        """Exit the process, if it is ours. A background worker has one thread fewer until the job returns."""
+        if self._worker.alone:
+            log.error("%s: exiting the process to stop the job", lease.name)
+            os._exit(EXIT_TIMED_OUT)
+        if self.foreground:
+            self._exits_to_kill_a_job = True
+            self._end_process()
+        self._wake.set()
 
     def _end(self) -> None:
         self._notifier.close()
@@ -193,13 +200,10 @@ class JobRun(Run):
             self._run_job(job)
 
     def _run_job(self, job: Job) -> None:
-        self._running[job] = None
         try:
             self._execute(job)
         except Exception:
             log.warning("%r finished after it was released to another worker", job, exc_info=True)
-        finally:
-            del self._running[job]
 
     def _start_awaited_job(self, number: int, queue: str) -> None:
         """Start a job that one of our tasks is waiting for, unless another worker has claimed it.
@@ -256,24 +260,55 @@ class JobRun(Run):
                 return
             help_token = start_awaited_job.set(self._start_awaited_job)
             try:
-                work, label = functools.partial(self._call, call, job, report), f"job {job.id}"
-                if not (done := self._settle(job, self._supervisor.call(work, None, label))):
-                    return
+                done = self._settle(job, call, self._perform(job, call, report))
             finally:
                 start_awaited_job.reset(help_token)
+            if not done:
+                return
         report()
 
-    def _settle(self, job: Job, outcome: Outcome) -> bool:
-        """Return True if the job is done, or False if it was released. Raise its failure, for `with job` to record."""
+    def _perform(self, job: Job, call: TaskCall, report: Callable[[], None]) -> Outcome:
+        """Have the supervisor call a task, and return how it ended. `report` is called if it is abandoned."""
+        term = TaskTerm(job, self._clock)
+        timeout = call.options.timeout or None
+        can_be_cancelled = is_async(call.work)
+
+        def fail(_outcome: Outcome) -> None:
+            job.__exit__(JobTimedOut, JobTimedOut(timeout or 0.0), None)
+            report()
+
+        def release() -> None:
+            term.ask_to_stop("it was abandoned")
+            with contextlib.suppress(StoreUnavailable):
+                job.release()  # changes nothing if its failure has been recorded
+
+        def work() -> object:
+            needs_alarm = self._worker.alone and not can_be_cancelled
+            with killed_after(timeout) if timeout and needs_alarm else contextlib.nullcontext():
+                result = call.work()
+                return self._await(result, term, call.name) if inspect.iscoroutine(result) else result
+
+        # Any other task cannot notice that it is asked to stop, so a grace period would only extend its timeout.
+        grace = None if can_be_cancelled else 0.0
+        limits = Limits(time_limit=timeout, grace=grace, on_abandon=fail, release=release)
+        return self._supervisor.call(work, term, f"job {job.id}", limits)
+
+    def _settle(self, job: Job, call: TaskCall, outcome: Outcome) -> bool:
+        """Return True if the job is done, or False if it was given back. Raise a failure, for `with job` to record."""
+        if outcome.ending is Ending.ABANDONED:
+            log.warning("%r finally returned, %.1f s after it started", job, outcome.seconds)
+            return False
         if outcome.error is None:
             self._store_result(outcome.result, job)
             return True
-        error = trim_traceback(outcome.error)
+        error = outcome.error
         if outcome.ending is Ending.INTERRUPTED:
             log.warning("%r was interrupted: releasing it to another worker", job, exc_info=error)
             job.release()
             return False
         try:
+            if isinstance(error, TimeLimitExceeded):
+                raise JobTimedOut(call.options.timeout or 0.0)
             if isinstance(error, Exception):
                 raise error
             raise RuntimeError(f"The task raised {safe_repr(error)}") from error  # `SystemExit` would stop every worker
@@ -289,27 +324,8 @@ class JobRun(Run):
         except BadJob as error:  # the job succeeded, and running it again would not help
             log.warning("%r is done, but its result could not be stored: %s", job, error)
 
-    def _call(self, call: TaskCall, job: Job, report: Callable[[], None]) -> Any:
-        """Call a task, enforce its timeout and return its result."""
-        limit = call.options.timeout
-        hard = limit and self._worker.alone and not is_async(call.work)
-        with exit_process_after(limit, job, report) if limit and hard else contextlib.nullcontext():
-            result = call.work()
-            return self._await(result, limit, call.name) if inspect.iscoroutine(result) else result
-
-    def _await(self, work: Any, limit: float | None, name: str) -> Any:
+    def _await(self, work: Any, term: TaskTerm, name: str) -> object:
         """Run a task's coroutine in the shared event loop."""
-        import asyncio  # only async tasks need it
+        from politics.runtime.event_loop import event_loop_for  # only async tasks need asyncio
 
-        from politics.runtime.event_loop import event_loop_for
-
-        async def limited() -> Any:
-            try:
-                async with asyncio.timeout(limit) as scope:
-                    return await work
-            except TimeoutError:
-                if limit and scope.expired():
-                    raise JobTimedOut(limit) from None
-                raise
-
-        return event_loop_for(self).wait(limited(), name)
+        return event_loop_for(self).wait(term.cancel_when_lost(work), name)

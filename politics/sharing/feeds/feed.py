@@ -40,7 +40,7 @@ from politics.sharing.feeds.progress_line import is_progress_visible, show_progr
 from politics.sharing.feeds.sources import Source
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.item_term import session_timeout_seconds
-from politics.worker.executor import write_metadata
+from politics.worker.iteration import write_metadata
 
 log = logging.getLogger("politics")
 

@@ -29,7 +29,7 @@ from politics.worker.attempts import MAX_CRASHES, implies_crash
 from politics.worker.cron import ticks
 from politics.worker.cron.schedule import to_datetime
 from politics.worker.cron.state import SKIP_REASONS
-from politics.worker.slots import may_be_lost
+from politics.worker.slots import Cause, may_be_lost
 from politics.worker.triggers import cancels, read_tick_trigger
 
 log = logging.getLogger("politics")
@@ -178,12 +178,14 @@ class TickAgenda:
         if isinstance(assignment.note, TickNote):
             assignment.note.reported = True
 
-    def end(self, assignment: Assignment, error: str = "", retry_in: float | None = None) -> Assignment:
+    def end(
+        self, assignment: Assignment, error: str = "", retry_in: float | None = None, cause: Cause = Cause.ERROR
+    ) -> Assignment:
         """Mark the tick as finished, and skip the ticks that fired while it ran."""
         work = ticks.FAILED if error else ticks.RAN
         # The end counts immediately, so that we do not rerun the tick if the write fails and we are re-elected. Skips
         # count only once they are written, or they might never be reported.
-        self._tick = replace(assignment.state.with_result(error, self._started_ms), work=work, skipped=())
+        self._tick = replace(assignment.state.with_result(error, self._started_ms, cause), work=work, skipped=())
         turn = ticks.ended(self._tick, work, self._rules, self._started_ms, tick_ms())
         if retry_in is not None:
             turn = replace(turn, tick=ticks.schedule_retry(turn.tick, tick_ms() + round(retry_in * 1000)))
@@ -195,9 +197,9 @@ class TickAgenda:
         tick = self._tick = replace(assignment.state, work=ticks.INTERRUPTED, skipped=())
         return _tick_assignment(ticks.ended(tick, tick.work, self._rules, self._started_ms, tick_ms()))
 
-    def retry(self, assignment: Assignment, error: str) -> Assignment:
+    def retry(self, assignment: Assignment, error: str, cause: Cause = Cause.ERROR) -> Assignment:
         """Count a failure, and leave the tick unfinished."""
-        tick = assignment.state.with_result(error, self._started_ms)
+        tick = assignment.state.with_result(error, self._started_ms, cause)
         self._tick = replace(tick, attempts=tick.attempts.after_error(), skipped=())
         return _tick_assignment(ticks.TickTurn(self._tick, run=False))
 

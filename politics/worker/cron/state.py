@@ -6,7 +6,7 @@ from typing import Any, TypeGuard
 
 from politics.worker.attempts import MAX_CRASHES, Attempts, read_attempts
 from politics.worker.cron.schedule import YEAR_9999_MS
-from politics.worker.slots import FAILURES, Failures, read_failures, read_success, success_note
+from politics.worker.slots import FAILURES, Cause, Failures, read_failures, read_success, success_note
 from politics.worker.triggers import read_trigger
 
 RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE = "running", "ran", "failed", "interrupted", "skipped", "none"
@@ -105,11 +105,12 @@ class Tick:
         """The state of the last run or skip that was not a backfill."""
         return self.work if self.backfill is None else self.latest or NONE
 
-    def with_result(self, error: str, started_ms: int) -> "Tick":
+    def with_result(self, error: str, started_ms: int, cause: Cause = Cause.ERROR) -> "Tick":
         """Count a run that failed with `error`, or succeeded if that is empty."""
         if self.backfill is not None:
             return replace(self, failures=replace(self.failures, interruptions=0, dropped=0))
-        return replace(self, failures=self.failures.after(error), succeeded=self.succeeded if error else started_ms)
+        succeeded = self.succeeded if error else started_ms
+        return replace(self, failures=self.failures.after(error, cause), succeeded=succeeded)
 
     def note(self) -> dict[str, Any]:
         """Return the note (metadata) to store in the record."""

@@ -14,7 +14,6 @@ from election.events import EventKind
 from election.record import MAX_HOST_LENGTH, Record, State
 from election.rules import View, is_own_takeover
 from politics.runtime.error_text import shorten
-from politics.runtime.outcome import CANCELED, TIME_LIMIT_EXCEEDED
 from politics.worker.agenda import Assignment
 from politics.worker.attempts import MAX_CRASHES
 from politics.worker.cron.agenda import SKIP_MESSAGES
@@ -59,11 +58,11 @@ class RunRecorder:
         if predecessor and shows_unfinished_run(predecessor):
             self._add(predecessor)
             if predecessor.state is State.HELD:  # a crash: write it now, because the rerun may crash too
-                self._flush()
+                self.flush()
         try:
             yield
         finally:
-            self._flush()
+            self.flush()
 
     def record(self, event: Event, error: str) -> None:
         """Record the end of a run or a skip. `error` is the summary of how a run ended, if it did not complete."""
@@ -71,8 +70,6 @@ class RunRecorder:
             self._started_ms = wall_ms()
         elif event.kind in _OUTCOME_OF or event.kind is EventKind.SLOTS_SKIPPED:
             self._add(self._to_run(event, shorten(error, MAX_ERROR_BYTES) or None))
-            if event.reason in (TIME_LIMIT_EXCEEDED, CANCELED):  # the job may never return
-                self._flush()
 
     def _to_run(self, event: Event, error: str | None) -> RunRecord:
         tick = datetime.fromisoformat(event.tick) if event.tick else None
@@ -91,7 +88,8 @@ class RunRecorder:
         self._writer.add(self._name, entry)
         self._unflushed = True
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Write what has been collected."""
         if self._unflushed:  # an idle leader serves an empty assignment every second
             self._unflushed = False
             self._writer.flush(self._name)

@@ -120,7 +120,7 @@ def test_ticks_continue_after_failover(make_stage: MakeStage, old_store: str, ho
     assert not following["takeover"]
     begins(stage, after=following["t"])
     check_each_second(stage)
-    assert stage.log(successor.name, f"tick {begun['tick']}, which a previous leader")
+    assert stage.log(successor.name, f"running tick {begun['tick']}, ")
 
 
 def test_ticks_continue_during_a_store_restart(make_stage: MakeStage, own_memcached: Memcached) -> None:

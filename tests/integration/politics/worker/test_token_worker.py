@@ -109,7 +109,7 @@ def test_failed_slot_is_retried_by_another_worker(old_store: str, caplog: pytest
     healthy.stop()
     assert (done[0].iteration, done[0].takeover) == (1, True)
     assert failed[0].reason == "OSError: [Errno 24] Too many open files"
-    assert "iteration 1 failed; the next leader" in caplog.text
+    assert "the next leader will retry" in caplog.text
 
 
 def test_repeated_failures_back_off(old_store: str) -> None:

@@ -11,9 +11,10 @@ import weakref
 
 import pytest
 
-from election import LeadershipLost
+from election import ElectionError, LeadershipLost
 from election.stores.memory import MemoryRegister
 from politics import Group, Retry, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker, run_history
+from politics.jobs import Jobs, JobWorker
 from politics.leading import WhileLeading, work_while_leading
 from politics.worker.attempts import MAX_CRASHES
 from tests.support.waiting import DEADLINE, until
@@ -45,6 +46,10 @@ def raises_when_stopped(wait_for_stop):
     raise OSError("the connection was closed")
 
 
+def ignores_stop(_wait_for_stop):
+    """A marker: each API's runner blocks in its place, until the test has seen what became of the job."""
+
+
 JOBS = {
     "returns": lambda _wait_for_stop: None,
     "raises": raises(ValueError),
@@ -55,20 +60,26 @@ JOBS = {
     "exits with 1": raises(lambda: SystemExit(1)),
     "raises during stop()": raises_when_stopped,
     "raises after its time limit": raises_when_stopped,
+    "ignores its time limit": ignores_stop,
+    "is canceled": raises_when_stopped,
+    "ignores being canceled": ignores_stop,
 }
-APIS = ("TokenWorker", "StaticQueueWorker", "Scheduler", "ShardWorker", "WhileLeading", "work_while_leading")
+APIS = ("TokenWorker", "StaticQueueWorker", "Scheduler", "ShardWorker", "WhileLeading", "work_while_leading", "task")
 TABLE = """
-returns                     | done        | done        | done        | -           | -           | -
-raises                      | failed      | failed      | failed      | failed      | failed      | failed
-raises a BaseException      | failed      | failed      | failed      | failed      | failed      | failed
-raises an unprintable error | failed      | failed      | failed      | failed      | failed      | failed
-loses another lease         | interrupted | interrupted | interrupted | failed      | -           | -
-exits with 0                | done, stops | done, stops | done        | -, stops    | -, stops    | -, stops
-exits with 1                | failed, stops | failed, stops | failed  | -, stops    | -, stops    | -, stops
-raises during stop()        | interrupted | interrupted | interrupted | interrupted | interrupted | -
-raises after its time limit | failed      | failed      | failed      | failed      | failed      | n/a
+returns                     | done        | done        | done        | -           | -           | -        | done
+raises                      | failed      | failed      | failed      | failed      | failed      | failed   | failed
+raises a BaseException      | failed      | failed      | failed      | failed      | failed      | failed   | failed
+raises an unprintable error | failed      | failed      | failed      | failed      | failed      | failed   | failed
+loses another lease         | interrupted | interrupted | interrupted | failed      | -           | -        | failed
+exits with 0                | done, stops | done, stops | done        | -, stops    | -, stops    | -, stops | done
+exits with 1                | failed, stops | failed, stops | failed  | -, stops    | -, stops    | -, stops | failed
+raises during stop()        | interrupted | interrupted | interrupted | interrupted | interrupted | -        | waiting
+raises after its time limit | failed      | failed      | failed      | failed      | failed      | n/a      | failed
+ignores its time limit      | failed      | failed, stops | failed    | failed      | failed      | n/a      | failed
+is canceled                 | interrupted | rejected    | interrupted | rejected    | rejected    | rejected | rejected
+ignores being canceled      | interrupted | n/a         | interrupted | n/a         | n/a         | n/a      | n/a
 """
-"""What each API reports (`-` for nothing), and whether the worker stops by itself."""
+"""What each API reports (`-` for nothing), and whether the worker stops by itself. `rejected`: `cancel` refuses."""
 CELLS = [
     (api, row[0].strip(), expected.strip())
     for row in (line.split("|") for line in TABLE.strip().splitlines())
@@ -95,59 +106,123 @@ def start_worker(api, job, time_limit=None, on_error="done", **options):
     return worker
 
 
+def is_rejected(group):
+    try:
+        return not group.cancel()
+    except ElectionError:
+        return True
+
+
 def worker_ending(api, ending, clock):
-    events = []
-    limit = 5 if "time limit" in ending else None
-    worker = start_worker(api, lambda term: JOBS[ending](term.lost.wait), limit, on_event=events.append)
-    clock.advance(50)
+    events, calls = [], []
+
+    def job(term):
+        calls.append(1)
+        if JOBS[ending] is ignores_stop and len(calls) == 1:
+            clock.wait(threading.Event(), 45)
+        JOBS[ending](term.lost.wait)
+
+    worker = start_worker(api, job, 5 if "time limit" in ending else None, on_event=events.append)
+    clock.advance(15)
+    if "canceled" in ending and is_rejected(Group("shop/job/0" if api == "ShardWorker" else "shop/job")):
+        return "rejected", not worker.running
+    clock.advance(44)
     stops = not worker.running
     worker.stop()
     prefix = "bucket_" if api == "StaticQueueWorker" else "slot_"
     kinds = [event.kind.removeprefix(prefix) for event in events if event.kind.startswith(prefix)]
-    return next((kind for kind in kinds if kind != "started"), "-"), stops
+    ends = [kind for kind in kinds if kind not in ("started", "overdue")]
+    if JOBS[ending] is ignores_stop:  # its late return must not be reported as a second end
+        assert ends.count(ends[0]) == 1
+    return next(iter(ends), "-"), stops
 
 
-def service_ending(ending, expected, store):
-    calls, stopped = [], threading.Event()
+def service_ending(ending, expected, store, caplog):
+    calls, stopped, released = [], threading.Event(), threading.Event()
 
     def start():
         calls.append(1)
+        if JOBS[ending] is ignores_stop:
+            released.wait(DEADLINE)
         JOBS[ending](lambda: stopped.wait(DEADLINE))
 
-    limit = 0.05 if "time limit" in ending else None
-    with WhileLeading("job", start, stopped.set, store=store, lease_ttl=4, time_limit=limit) as service:
-        runs = 1 if ending in ("returns", "raises during stop()") or "stops" in expected else 2
+    options = {"time_limit": 0.05} if "time limit" in ending else {}
+    if JOBS[ending] is ignores_stop:
+        options["grace"] = 0.05
+    with WhileLeading("job", start, stopped.set, store=store, lease_ttl=4, **options) as service:
+        if JOBS[ending] is ignores_stop:
+            until(lambda: calls and not service.leads)
+            released.set()
+        runs = 1 if ending in ("returns", "raises during stop()", "is canceled") or "stops" in expected else 2
         until(lambda: len(calls) >= runs and ("stops" not in expected or not service._leader_loop.alive))
-        return not service._leader_loop.alive
+        stops = not service._leader_loop.alive
+        if "canceled" in ending and is_rejected(Group("job", store=store)):
+            return "rejected", stops
+    return logged_ending(caplog), stops
 
 
-def coroutine_ending(ending, store):
+def coroutine_ending(ending, store, caplog):
     calls = []
 
     async def job(_term):
         calls.append(1)
-        if ending == "raises during stop()":
+        if JOBS[ending] is raises_when_stopped:
             await asyncio.Event().wait()  # stopping it means cancelling its task
         JOBS[ending](None)
 
     async def main():
         task = asyncio.create_task(work_while_leading("job", job, store=store, lease_ttl=4))
-        while len(calls) < (1 if ending in ("returns", "raises during stop()") else 2) and not task.done():
+        runs = 1 if ending == "returns" or JOBS[ending] is raises_when_stopped else 2
+        while len(calls) < runs and not task.done():
             await asyncio.sleep(0.01)
-        return task.done()
+        return "canceled" in ending and is_rejected(Group("job", store=store)), task.done()
 
+    rejected, stops = False, True
     with contextlib.suppress(SystemExit):
-        return asyncio.run(main())
-    return True
+        rejected, stops = asyncio.run(main())
+    return "rejected" if rejected else logged_ending(caplog), stops
+
+
+def logged_ending(caplog):
+    logged = " ".join(record.msg for record in caplog.records if record.name == "politics")
+    return next((word for word in ("failed", "interrupted") if word in logged), "-")
+
+
+def task_ending(ending, jobs):
+    started, released, results = threading.Event(), threading.Event(), []
+
+    @jobs.task(timeout=0.05 if "time limit" in ending else None, backoff=3600)
+    async def job():
+        started.set()
+        if JOBS[ending] is ignores_stop:
+            released.wait(DEADLINE)
+        if JOBS[ending] is raises_when_stopped:
+            await asyncio.Event().wait()  # stopping it means cancelling its task
+        JOBS[ending](None)
+
+    receipt = job.later()
+    with JobWorker(jobs, concurrency=1, grace=0.05, on_end=results.append) as worker:
+        assert started.wait(DEADLINE)
+        if ending == "is canceled" and not receipt.cancel():
+            return "rejected", not worker.running
+        until(lambda: results or ending == "raises during stop()")
+        released.set()
+        stops = not worker.running
+    until(lambda: not worker.running)
+    assert len(results) <= 1
+    return receipt.status().state, stops
 
 
 @pytest.mark.parametrize(("api", "ending", "expected"), CELLS)
-def test_outcomes_by_api(api, ending, expected, request, caplog):
-    if api in ("WhileLeading", "work_while_leading"):  # they have no slot events, and do not use the fake clock
-        store = MemoryRegister()
-        stops = service_ending(ending, expected, store) if api == "WhileLeading" else coroutine_ending(ending, store)
-        logged = " ".join(record.msg for record in caplog.records if record.name == "politics")
-        report = next((word for word in ("failed", "interrupted") if word in logged), "-")
+def test_outcomes_by_api(api, ending, expected, request, caplog, tmp_path):
+    # Only workers have slot events and use the fake clock.
+    if api == "WhileLeading":
+        report, stops = service_ending(ending, expected, MemoryRegister(), caplog)
+    elif api == "work_while_leading":
+        report, stops = coroutine_ending(ending, MemoryRegister(), caplog)
+    elif api == "task":
+        with contextlib.closing(Jobs(f"sqlite:///{tmp_path}/jobs.db")) as jobs:
+            report, stops = task_ending(ending, jobs)
     else:
         report, stops = worker_ending(api, ending, request.getfixturevalue("fake_clock"))
     assert report + (", stops" if stops else "") == expected

@@ -1,7 +1,6 @@
 """Warnings, time limits and failover for jobs that run too long."""
 
 import asyncio
-import itertools
 import math
 import queue
 import subprocess
@@ -15,19 +14,12 @@ import pytest
 from election import BadPolicy, Candidate, Event, LeadershipLost
 from election.events import EventKind
 from election.stores.memory import MemoryRegister
-from election.testing import FakeClock
 from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker, lead
 from politics.leading import leader_loop
 from politics.leading.while_leading import WhileLeading
-from politics.runtime.outcome import WorkAbandoned
-from politics.runtime.time_limits import (
-    TIME_LIMIT_EXCEEDED,
-    Step,
-    WatchdogThread,
-    WorkDeadline,
-    describe_stack,
-    steps,
-)
+from politics.runtime.outcome import TIME_LIMIT_EXCEEDED
+from politics.runtime.run import Run
+from politics.runtime.time_limits import Limits, StopReason, WatchedCall, describe_stack
 from politics.sharding.shard_worker import ShardOptions
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.token_worker import WorkerOptions
@@ -37,31 +29,43 @@ from tests.support.waiting import DEADLINE, until
 Told = list[tuple[EventKind, int | None]]
 
 
+def steps_at(times: list[float] | None, **limits: float) -> list[tuple[float, str]]:
+    """Attend a call that never returns at these times, or six times when it asks for it. Return the steps."""
+    steps, term, now = list[tuple[float, str]](), Candidate(MemoryRegister(), "slow").campaign(), 0.0
+    term.lost.subscribe(lambda: steps.append((now, term.reason)))
+    call = WatchedCall(term, Limits(**limits, warn=lambda seconds, _where: steps.append((seconds, "warn"))), 10, now)
+    for index in range(len(times) if times else 6):
+        now = times[index] if times else call.next_at
+        if call.attend(now) is StopReason.TIME_LIMIT:
+            steps.append((now, "abandon"))
+    return steps
+
+
 def test_warning_intervals_double_and_the_limit_has_two_steps() -> None:
-    found = [(at, step.name) for at, step in itertools.islice(steps(100.0, due=110.0, limit=45.0, grace=10.0), 6)]
-    warned = [(110.0, "WARN"), (120.0, "WARN"), (140.0, "WARN"), (180.0, "WARN")]
-    assert found == sorted([*warned, (145.0, "STOP"), (155.0, "GIVE_UP")])
-    assert next(steps(100.0, due=math.inf, limit=math.inf, grace=10.0))[0] == math.inf
-    assert next(steps(0.0, due=math.inf, limit=5.0, grace=math.inf)) == (5.0, Step.STOP)
+    warnings = [(10, "warn"), (20, "warn"), (40, "warn"), (80, "warn")]
+    assert steps_at(None, due=10, time_limit=45) == sorted([*warnings, (45, TIME_LIMIT_EXCEEDED), (55, "abandon")])
 
 
 def test_suspended_host_warns_once_and_keeps_the_grace_period() -> None:
-    clock, told, term = FakeClock(), list[str](), Candidate(MemoryRegister(), "slept").campaign()
+    steps = steps_at([900, 5000, 5009, 5010], due=10, time_limit=1000)
+    assert steps == [(900, "warn"), (5000, "warn"), (5000, TIME_LIMIT_EXCEEDED), (5010, "abandon")]
 
-    def tell(what: str) -> Callable[[float, str], None]:
-        return lambda seconds, _where: told.append(f"{what} after {seconds:.0f} s")
 
-    overseer = WatchdogThread(clock, lambda _work: None)
-    watch = WorkDeadline(overseer, term, due=10, limit=1000, grace=5, warn=tell("warned"), give_up=tell("given up"))
+def test_time_limit_applies_again_after_a_failed_thread_start(
+    fake_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add_thread, errors, events = Run._add_thread, [RuntimeError("can't start new thread")], list[Event]()
 
-    def work() -> None:
-        for seconds in (900, 5000, 5004, 5006):
-            watch.attend(clock.now() + seconds)
+    def fail_once(*args: Any) -> threading.Thread:
+        if errors:
+            raise errors.pop()
+        return add_thread(*args)
 
-    with pytest.raises(WorkAbandoned), watch:
-        work()
-    assert term.reason == TIME_LIMIT_EXCEEDED
-    assert told == ["warned after 900 s", "given up after 5006 s", "warned after 5006 s"]
+    monkeypatch.setattr(Run, "_add_thread", fail_once)
+    TokenWorker(group="job", time_limit=5, on_event=events.append).start(lambda term: (term.lost.wait(), term.check()))
+    fake_clock.advance(100)
+    assert not errors
+    assert any(TIME_LIMIT_EXCEEDED in (event.reason or "") for event in events if event.kind is EventKind.SLOT_FAILED)
 
 
 class Fetch(TokenWorker):
@@ -275,7 +279,7 @@ def test_hung_bucket_fails(fake_clock: WorkerClock, two_workers: TwoWorkers) -> 
     fake_clock.advance(300)
     assert sorted(bucket for kind, bucket in told if kind is EventKind.BUCKET_DONE) == [0, 1, 3, 4, 5]
     assert [bucket for kind, bucket in told if kind is EventKind.BUCKET_FAILED] == [2]
-    assert [kind for kind, _ in told].count(EventKind.SLOT_DONE) == 1
+    assert [kind for kind, _ in told].count(EventKind.SLOT_FAILED) == 1  # the round ends, and fails with its bucket
     assert {first.running, second.running} == {True, False}
 
 

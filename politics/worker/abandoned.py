@@ -1,0 +1,58 @@
+"""Tells `politics cancel` that a canceled job is still running, although its run is on record as ended.
+
+The leader adds an order that names the run before it records the end, so a reader never sees the end without it. Orders
+outlast the term, even under older releases. The job's process removes the order when the job returns, or as it exits.
+A process that is killed cannot, so the order means "not known to have ended".
+"""
+
+import atexit
+import logging
+from collections.abc import Callable
+
+from election import ElectionError, LeaseTerm
+from election.cell import write_orders
+from election.record import Record
+from election.runtime.forks import ProcessLocal
+from politics.worker.agenda import ABANDONED
+from politics.worker.triggers import cancels
+
+log = logging.getLogger("politics")
+
+_still_running = ProcessLocal(dict[LeaseTerm, int])
+"""The run that was abandoned under each term of this process."""
+
+
+def mark_still_running(lease: LeaseTerm, run: int, write: Callable[[], bool]) -> None:
+    """Add the order. `write` rewrites the lease record, and returns False if leadership has ended."""
+    _still_running.get()[lease] = run
+    while lease.orders.get(ABANDONED) != run:  # an operator's command that lands first replaces ours
+        lease.add_order(ABANDONED, run)
+        if not write():
+            return
+
+
+def mark_ended(lease: LeaseTerm) -> None:
+    """Remove the order that was added under this term, if any. If the store is unreachable, that is retried at exit."""
+    run = _still_running.get().get(lease)
+    if run is None:
+        return
+
+    def without_order(record: Record) -> dict[str, object]:
+        orders = dict(record.orders)
+        if cancels(orders.get(ABANDONED), run):  # another process may have abandoned a later run
+            del orders[ABANDONED]
+        return orders
+
+    try:
+        write_orders(lease.register, lease.name, without_order)
+    except ElectionError as error:
+        log.warning("%s: cannot record that the canceled job has ended: %s", lease.name, error)
+    else:
+        _still_running.get().pop(lease, None)
+
+
+@atexit.register  # at import, so it runs after the exit handler that stops workers, which may abandon more jobs
+def mark_all_ended() -> None:
+    """Remove this process's orders, because it is about to exit."""
+    for lease in list(_still_running.get()):
+        mark_ended(lease)

@@ -1,0 +1,272 @@
+"""`IterationRunner`: runs one iteration on the leader, and records its outcome in the lease."""
+
+import contextlib
+import functools
+import logging
+import threading
+from collections.abc import Callable
+from typing import NamedTuple
+
+from tenacity import RetryCallState, retry_if_exception_type
+
+from election import LeadershipLost, LeaseTerm, StoreUnavailable
+from election.clock import Clock
+from election.durations import YEAR_SECONDS, format_duration, to_seconds
+from election.errors import BadRecord
+from election.events import EventKind
+from election.retries import LogThrottle, backoff, retrying
+from election.term import Note
+from politics.runtime.error_text import shorten
+from politics.runtime.outcome import Ending, Outcome, TimeLimitExceeded
+from politics.runtime.time_limits import Limits
+from politics.worker.abandoned import mark_ended, mark_still_running
+from politics.worker.agenda import CANCEL, COMMAND_CHECK_SECONDS, Agenda, Assignment, SkippedWork
+from politics.worker.attempts import MAX_CRASHES, Retry, explain_mismatch
+from politics.worker.executor import WorkExecutor, is_done
+from politics.worker.slots import Cause, error_bytes
+from politics.worker.term import Term
+from politics.worker.triggers import cancels
+
+log = logging.getLogger("politics")
+
+
+class RunResult(NamedTuple):
+    """What a leader needs to know of an iteration to carry on. One that is neither `done` nor `failed` is rerun."""
+
+    done: bool
+    """Whether the next leader moves on instead of rerunning it. A `Retry` is scheduled separately."""
+    failed: bool = False
+    """Whether the run counts as a failure."""
+    settled: bool = False
+    """Whether it is on record as done, so that the leader may continue with the next iteration."""
+    fatal: BaseException | None = None
+    """The error to stop the worker with."""
+
+
+def retry_delay(policy: Retry, outcome: Outcome, attempt: int, jitter: float) -> float | None:
+    """Return the seconds until a failed run is retried, or None if the policy gives up. Pure."""
+    if not (policy.allows_retry(attempt) and policy.matches(_error_to_match(outcome))):
+        return None
+    longest = YEAR_SECONDS if policy.max_backoff is None else to_seconds(policy.max_backoff, "max_backoff")
+    return backoff(attempt, jitter, first=min(to_seconds(policy.backoff, "backoff"), longest), longest=longest)
+
+
+def _error_to_match(outcome: Outcome) -> BaseException:
+    """Return the error that `Retry.on` applies to. An exceeded time limit counts as a `TimeoutError`."""
+    if outcome.error is None or isinstance(outcome.error, TimeLimitExceeded):
+        return TimeoutError()
+    return outcome.error
+
+
+class IterationRunner:
+    """Runs an agenda's assignments while the lease is held, and records them in it. Not thread-safe.
+
+    Args:
+        executor: runs the job.
+        agenda: determines which iteration is due.
+        clock: the candidate's clock.
+        retry: whether a job that fails is rerun without limit, or the policy for bounded retries.
+        limit: the job's time limit in seconds, or None.
+        rng: returns a random number in [0, 1), for retry jitter.
+        explain_overrun: turns the job's current line into the end of the warning about a slow iteration.
+    """
+
+    def __init__(
+        self,
+        executor: WorkExecutor,
+        agenda: Agenda,
+        clock: Clock,
+        *,
+        retry: bool | Retry,
+        limit: float | None,
+        rng: Callable[[], float],
+        explain_overrun: Callable[[str], str] = lambda where: where,
+    ) -> None:
+        self._executor = executor
+        self._group = executor.group
+        self._agenda = agenda
+        self._clock = clock
+        self._retry = retry
+        self._limit = limit
+        self._rng = rng
+        self._explain_overrun = explain_overrun
+        self._last_result = RunResult(done=False)
+
+    def serve(self, lease: LeaseTerm, assignment: Assignment, hook_error: str = "") -> RunResult:
+        """Run an assignment that is already in the record, and record its outcome.
+
+        `hook_error` is how `on_elected` failed in this term, if it did. The run is then recorded as failed.
+        """
+        # 1. Report the iterations that were skipped. There may be nothing else to do.
+        self._begin(lease, assignment)
+        if not assignment.run:
+            return RunResult(done=True, settled=True, fatal=self._executor.hook_exit)
+        # 2. Record the hook's failure now, because the job may run for as long as the term lasts.
+        if hook_error and not self.record(lease, self._agenda.retry(assignment, hook_error)):
+            return RunResult(done=False, fatal=self._executor.hook_exit)
+        # 3. Run the job, and finish with its outcome. If it does not stop, the supervisor calls `finish` in its place.
+        term = Term(lease, assignment)
+        finish = functools.partial(self._finish, lease, assignment, term, hook_error)
+        limits = Limits(
+            time_limit=self._limit,
+            due=self._agenda.until_due(),
+            warn=functools.partial(self._warn_of_overrun, term),
+            is_canceled=lambda: cancels(lease.orders.get(CANCEL), assignment.run_id),
+            on_abandon=finish,
+        )
+        return finish(self._executor.run(term, limits))
+
+    def serve_without_job(self, lease: LeaseTerm, assignment: Assignment, outcome: Outcome) -> None:
+        """Record the outcome of an `on_elected` that stops the worker, instead of calling the job."""
+        self._begin(lease, assignment)
+        if assignment.run:
+            term = Term(lease, assignment)
+            self._executor.report_start(term)
+            self._finish(lease, assignment, term, "", outcome)
+        elif outcome.ending is not Ending.INTERRUPTED and self._agenda.unit == "slot":
+            # A tick becomes due by itself. A slot does not while its only worker keeps restarting, so report that now.
+            self.record(lease, self._agenda.retry(assignment, outcome.summary, Cause.EXIT))
+
+    def _begin(self, lease: LeaseTerm, assignment: Assignment) -> None:
+        self._report_skipped(lease, assignment.skipped)
+        self._agenda.begin(assignment)
+
+    def _finish(
+        self, lease: LeaseTerm, assignment: Assignment, term: Term, hook_error: str, outcome: Outcome
+    ) -> RunResult:
+        """Report the end of a run, and record it. That must precede the release, or the next leader would repeat it."""
+        if outcome.ending is Ending.ABANDONED:  # it is on record already, and the term is over
+            self._executor.report_end(term, outcome, done=self._last_result.done)
+            mark_ended(lease)
+            return self._last_result._replace(settled=False)
+        # 1. Decide what to record.
+        done = is_done(outcome.ending, self._retry, reruns_left=assignment.attempt < MAX_CRASHES)
+        ended, plan = self._decide(assignment, outcome, hook_error, done=done)
+        # 2. Emit the event and log the end.
+        is_retried = not done or (ended is not None and ended.retry_pending)
+        self._executor.report_end(term, outcome, done=done, plan=plan, attempt=term.attempt, final=not is_retried)
+        # 3. Record it. An operator who has canceled the run must not take its end for the end of the job.
+        if outcome.still_running and outcome.ending is Ending.CANCELED:
+            assert assignment.run_id is not None
+            mark_still_running(lease, assignment.run_id, lambda: self.record(lease, assignment))
+        settled = False
+        if ended and self.record(lease, ended) and done:
+            self._begin(lease, ended)  # reports the ticks that the run has overrun
+            settled = True
+        self._last_result = RunResult(done, outcome.is_failure, settled)
+        return self._last_result._replace(fatal=outcome.fatal or self._executor.hook_exit)
+
+    def _decide(
+        self, assignment: Assignment, outcome: Outcome, hook_error: str, *, done: bool
+    ) -> tuple[Assignment | None, str]:
+        """Return what to record after a run, if anything, and what the log says of a retry."""
+        if outcome.ending is Ending.INTERRUPTED:  # the record already shows the iteration as unfinished
+            return None, ""
+        if outcome.ending is Ending.CANCELED:
+            return self._agenda.cancel(assignment), ""
+        if outcome.ending is Ending.DONE:
+            return self._agenda.end(assignment, hook_error), ""
+        cause = Cause.EXIT if outcome.fatal or outcome.still_running else Cause.ERROR
+        error = shorten(outcome.summary, error_bytes(cause))
+        if not done:
+            return self._agenda.retry(assignment, error, cause), "the next leader will retry it"
+        if not isinstance(self._retry, Retry):
+            return self._agenda.end(assignment, error, cause=cause), ""
+        delay = retry_delay(self._retry, outcome, assignment.attempt, self._rng())
+        ended = self._agenda.end(assignment, error, delay, cause)
+        if delay is not None and ended.retry_pending:
+            return ended, f"retrying in {format_duration(delay)}"
+        if not self._retry.allows_retry(assignment.attempt):
+            return ended, "giving up: no retries are left"
+        if delay is None:
+            return ended, f"giving up: {explain_mismatch(self._retry, _error_to_match(outcome))}"
+        return ended, "giving up: the next run is due before the retry"
+
+    def _warn_of_overrun(self, term: Term, seconds: float, where: str) -> None:
+        fields = self._executor.emit(EventKind.SLOT_OVERDUE, term.fence, term.event_fields, seconds=seconds)
+        message = "%s: %s has been running for %.0f s, and the next one is due%s"
+        log.warning(message, self._group, term.label, seconds, self._explain_overrun(where), extra=fields)
+
+    # Between iterations.
+
+    def wait_for_next(self, lease: LeaseTerm, *, unless: Callable[[LeaseTerm], bool] = lambda _lease: False) -> bool:
+        """Wait until the next assignment is due or triggered, or `unless` holds. Return False if leadership ended."""
+        while not (self._agenda.is_triggered(lease.orders) or unless(lease)):
+            seconds = self._agenda.seconds_until_next()
+            if lease.lost.wait(min(seconds, COMMAND_CHECK_SECONDS)) or seconds <= COMMAND_CHECK_SECONDS:
+                break
+        return not lease.lost.is_set()
+
+    def next(self, lease: LeaseTerm) -> Assignment | None:
+        """Record and return the next assignment, or None if leadership ended first.
+
+        The decision is repeated if an operator command arrives during the write. A pause that `politics pause` has
+        confirmed therefore also stops the tick that was being written, whose job has not started.
+        """
+        rewrite = False
+        while True:
+            orders = lease.orders
+            assignment = self._agenda.next(orders)
+            if (assignment.needs_write or rewrite) and not self.record(lease, assignment):
+                return None
+            if lease.orders == orders:
+                return assignment
+            rewrite = True
+
+    def record(self, lease: LeaseTerm, assignment: Assignment) -> bool:
+        """Write an assignment to the lease record. Return False if leadership ended first."""
+        return write_metadata(lease, assignment.note, assignment.label, self._clock, self._rng)
+
+    def _report_skipped(self, lease: LeaseTerm, skipped: tuple[SkippedWork, ...]) -> None:
+        for skip in skipped:
+            kind = EventKind.SLOT_FAILED if skip.failed else EventKind.SLOTS_SKIPPED
+            fields = self._executor.emit(kind, lease.fence, skip.event_fields) if skip.event_fields else None
+            log.log(logging.ERROR if skip.failed else logging.WARNING, "%s: %s", self._group, skip.text, extra=fields)
+
+
+def write_metadata(lease: LeaseTerm, note: Note, label: str, clock: Clock, rng: Callable[[], float]) -> bool:
+    """Write metadata to a lease record, retrying while the lease is valid. Return False if leadership ended first.
+
+    Args:
+        lease: the current term.
+        note: the metadata.
+        label: its name in logs.
+        clock: the lease's clock.
+        rng: returns a random number in [0, 1), for retry jitter.
+    """
+    try:
+        lease.proclaim(note)  # the first attempt bypasses tenacity, for speed
+        return True
+    except LeadershipLost:
+        return False
+    except (StoreUnavailable, BadRecord) as exc:
+        first_error = [exc]
+
+    def write() -> None:
+        if first_error:
+            raise first_error.pop()  # so that tenacity backs off before the second attempt
+        lease.proclaim(note)
+
+    outage = LogThrottle(log, clock)
+
+    def log_retry(state: RetryCallState) -> None:
+        if outage.due("outage") and state.outcome:
+            log.warning("%s: cannot record %s yet: %s", lease.name, label, state.outcome.exception())
+
+    with_retries = retrying(
+        clock,
+        first=lease.policy.retry_every,
+        longest=lease.policy.longest_pause,
+        retry=retry_if_exception_type((StoreUnavailable, BadRecord)),
+        wake=threading.Event(),  # never set: a graceful stop must not prevent the result from being recorded
+        stop=lambda _state: not lease.valid,
+        before_sleep=log_retry,
+        remaining=lease.remaining,
+        rng=rng,
+    )
+    with contextlib.suppress(StoreUnavailable, BadRecord, LeadershipLost):
+        with_retries(write)
+        if outage.clear():
+            log.info("%s: recorded %s", lease.name, label)
+        return True
+    return False
