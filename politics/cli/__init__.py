@@ -110,6 +110,16 @@ def _politics(
     """Leader election and service discovery. Start with: politics demo"""
 
 
+def _force_exit() -> None:
+    """Exit without waiting for other threads. That skips the exit handlers, and `politics cancel` may wait for one."""
+    try:
+        from politics.worker.abandoned import mark_all_ended  # imported late to keep --help fast
+
+        mark_all_ended()
+    finally:
+        os._exit(EXIT_TIMED_OUT)
+
+
 def main() -> None:
     """Run the command line, and exit with 0 on success, 1 on failure or 2 on a usage error."""
     if isinstance(sys.stdout, TextIOWrapper) and sys.stdout.errors == "strict":
@@ -125,7 +135,7 @@ def main() -> None:
     except SystemExit as exc:
         if exc.code == EXIT_TIMED_OUT:
             # At exit Python joins executor threads, and the hung job may be running in one.
-            timer = threading.Timer(FORCED_EXIT_SECONDS, os._exit, (EXIT_TIMED_OUT,))
+            timer = threading.Timer(FORCED_EXIT_SECONDS, _force_exit)
             timer.daemon = True
             timer.start()
         raise

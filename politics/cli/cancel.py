@@ -6,8 +6,8 @@ from typing import Annotated
 import typer
 
 from discovery.signals import SignalQueue
-from election import Register, look
 from election.clock import SystemClock
+from election.record import check_name
 from politics.cli.common import (
     ServersOption,
     StoreOption,
@@ -19,12 +19,9 @@ from politics.cli.common import (
     store_retry_policy,
 )
 from politics.cli.durations import DURATION, duration
-from politics.ops.group import Group
-from politics.ops.overview.control import unfinished_run
-from politics.worker.agenda import CANCEL
-from politics.worker.triggers import cancels
+from politics.ops.canceled_run import POLL_SECONDS, CanceledRun
+from politics.ops.overview.control import send_cancel
 
-POLL_SECONDS = 0.1
 MAX_RETRY_SECONDS = 2.0
 EXIT_NOT_STOPPED = 75
 
@@ -48,31 +45,25 @@ def cancel(
     is neither rerun nor retried. A pending retry is dropped. Later runs are not affected.
 
     Exit status:
-      0    the run has ended, or with --wait 0 was asked to
+      0    the job has returned or its process has gone, or with --wait 0 it was asked to stop
       1    nothing is running, or GROUP cannot be canceled
-      75   the run did not end within --wait (the request stays)
+      75   the job is still running after --wait (the request stays)
 
     Example: politics cancel shop/bill --servers localhost:11211
     """
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
-        if not Group(group, store=register).cancel():
+        run = CanceledRun(register, group, send_cancel(register, check_name(group)))
+        if not run.exists:
             fail(f"{group!r} is not running, so there is nothing to cancel")
-        print_wrapped(f"asked the current run of {group} to stop")
-        if wait == 0:
-            return
+        if run.was_asked:
+            print_wrapped(f"asked the current run of {group} to stop")
+            if wait == 0:
+                return
         now = SystemClock().now
         end = now() + wait
-        while store_retry_policy(signals, end, MAX_RETRY_SECONDS, print_error)(_is_stopping, register, group):
+        while not store_retry_policy(signals, end, MAX_RETRY_SECONDS, print_error)(run.has_ended):
             if now() >= end:
-                print_error(
-                    f"The run has not ended within {wait:g} s. The job may be using its grace period, or the group may "
-                    "have no leader, or one that is too old to support this command. See `politics status`"
-                )
+                print_error(run.describe_problem())
                 raise typer.Exit(EXIT_NOT_STOPPED)
             pause(signals, POLL_SECONDS)
-        print_wrapped("the run has ended")
-
-
-def _is_stopping(register: Register, group: str) -> bool:
-    record = look(register, group)
-    return record is not None and cancels(record.orders.get(CANCEL), unfinished_run(record))
+        print_wrapped(run.describe_end())

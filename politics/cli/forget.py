@@ -20,7 +20,7 @@ from politics.cli.durations import DURATION, duration
 from politics.ops.command.leases import is_unused
 from politics.ops.overview.control import retire, send_commands, suggest_group
 from politics.ops.overview.row import lease_left
-from politics.worker.agenda import VOID, format_instant
+from politics.worker.agenda import CANCEL, VOID, format_instant
 from politics.worker.cron.ticks import EARLIEST_VALID_CLOCK_MS, Tick, read_note, tick_lead_ms
 from politics.worker.history.reader import delete_histories, has_history
 from politics.worker.slots import read_note as read_slot
@@ -166,7 +166,8 @@ def _forget_tick(register: Register, group: str, tick: Tick, where: str, *, yes:
     print_wrapped(f"the last tick of {group} is {format_instant(tick.passed)}, {left} ahead of this host's clock")
     if not yes:
         _confirm(f"Is this host's clock correct? Discard the last tick of {group}?", "discard the tick")
-    send_commands(register, group, {VOID: tick.passed}, scheduled=True)
+    # A canceled tick in the future would otherwise be canceled again when its time comes.
+    send_commands(register, group, {VOID: tick.passed, CANCEL: None}, scheduled=True)
     print_wrapped(
         f"{group} will discard that tick and continue with the next one: see `politics status {quote(group)}{where}`"
     )

@@ -5,8 +5,10 @@ from datetime import datetime
 
 from election import BadPolicy, Register
 from election.clock import wall_ms
+from election.durations import Duration, to_seconds
 from election.record import check_name
 from election.stores.default_store import choose_store, open_shared_store
+from politics.ops.canceled_run import CanceledRun
 from politics.ops.overview.control import send_cancel, send_trigger
 from politics.ops.pause import set_paused
 from politics.ops.triggered_run import TriggeredRun
@@ -61,12 +63,26 @@ class Group:
         """End a pause. Skipped runs are not caught up. Return False if it was not paused."""
         return any(self._set_paused(paused=False))
 
-    def cancel(self) -> bool:
-        """Ask the current run to stop, or drop its pending retry, and return immediately. False if there is neither.
+    def cancel(self, wait: Duration | None = None) -> bool:
+        """Ask the current run to stop, or drop its pending retry. Return False if there is neither.
 
         The job is stopped as at a time limit. It is neither rerun nor retried, and later runs are not affected.
+
+        Args:
+            wait: how long to wait until the job has returned or its process has gone (default: return immediately).
+                This also waits for a job that has ignored the previous `cancel`.
+
+        Raises:
+            TimeoutError: the job is still running after `wait`. The message says where.
         """
-        return send_cancel(self._open_store(), self.name)
+        seconds = to_seconds(wait, "wait", infinite=True)
+        register = self._open_store()
+        run = CanceledRun(register, self.name, send_cancel(register, self.name))
+        if seconds is None:
+            return run.was_asked
+        if run.exists:
+            run.wait(seconds)
+        return run.exists
 
     def history(self) -> list[RunRecord]:
         """Return the last 100 runs of each job, newest first, as `run_history` does."""

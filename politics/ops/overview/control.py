@@ -149,23 +149,23 @@ def unfinished_run(record: Record) -> int | None:
     return slot.number if slot and (not slot.done or slot.attempts.retry_ms) else None
 
 
-def send_cancel(register: Register, group: str) -> bool:
-    """Cancel the run that is unfinished when the command is written. Return False if there is none.
+def send_cancel(register: Register, group: str) -> Record:
+    """Cancel the run that is unfinished when the command is written, if any. Return the record that it was read from.
 
     Raises:
         CommandRejected: As for `send_commands`, or the group divides its runs among its workers.
     """
-    run = None
+    seen = list[Record]()
 
     def commands(record: Record) -> Commands:
-        nonlocal run
         if COORDINATOR_KEY in record.note:
             raise CommandRejected(f"{group!r} divides each run among its workers, so it cannot be canceled. Pause it")
+        seen.append(record)
         run = unfinished_run(record)
         return {} if run is None else {CANCEL: run}
 
     send_commands(register, group, commands)
-    return run is not None
+    return seen[-1]
 
 
 def retire(register: Register, group: str, fence: int) -> None:
