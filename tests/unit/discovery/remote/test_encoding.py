@@ -94,6 +94,7 @@ def round_trip(value: Any) -> Any:
     return codec.loads(codec.dumps(value))
 
 
+KNOWN_ZONES = st.timezone_keys(allow_prefix=False).map(ZoneInfo)  # `posix/…` zones arrive as fixed offsets
 HASHABLE = st.recursive(
     st.one_of(
         st.none(),
@@ -103,7 +104,7 @@ HASHABLE = st.recursive(
         st.text(),
         st.binary(),
         st.decimals(allow_nan=False),
-        st.datetimes(timezones=st.none() | st.just(datetime.UTC) | st.timezones()),
+        st.datetimes(timezones=st.none() | st.just(datetime.UTC) | KNOWN_ZONES),
         st.dates(),
         st.times(),
         st.timedeltas(),
@@ -138,6 +139,15 @@ def test_plain_data_round_trips_with_its_types(value: Any) -> None:
     arrived = round_trip(value)
     assert arrived == value
     assert shape(arrived) == shape(value)
+
+
+@pytest.mark.parametrize("fold", [0, 1])
+def test_repeated_hour_in_an_unknown_zone_keeps_its_instant(monkeypatch, fold):
+    """It arrives with a fixed offset, and Python never calls that equal to an ambiguous time (PEP 495)."""
+    monkeypatch.setattr(foreign, "_zones", set)
+    sent = datetime.datetime(2016, 10, 30, 2, 30, fold=fold, tzinfo=BERLIN)
+    arrived = round_trip(sent)
+    assert (arrived.timestamp(), arrived.utcoffset()) == (sent.timestamp(), sent.utcoffset())
 
 
 @given(PLAIN)
