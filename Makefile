@@ -1,6 +1,10 @@
 # Start with `make demo` or `make test`. `make help` lists the other targets.
 PYTHON ?= python3
-PROCESSES ?= 5
+# More processes than cores, because most tests spend their time waiting. One file is done before they would have started.
+ONE_FILE := $(and $(filter 1,$(words $(TESTS))),$(findstring .py,$(TESTS)))
+PROCESSES ?= $(if $(ONE_FILE),0,5)
+# Property tests get the same examples in every run. `make fuzz` draws new ones, except in CI.
+SEEDED := --hypothesis-seed $(or $(SEED),0)
 MYSQL ?= 8.4
 KUBERNETES ?= 1.34
 CONDA_PYTHON ?= 3.11.9
@@ -11,8 +15,8 @@ KUBERNETES_BIN ?= .venv/kubernetes-$(KUBERNETES)/bin
 INSTALL := -m pip install --quiet --disable-pip-version-check
 PIP := $(BIN)/python $(INSTALL)
 UV_INSTALL := $(BIN)/uv pip install --quiet --python
-# More processes than cores, because most tests spend their time waiting.
-PYTEST := -m pytest -n $(PROCESSES) --dist loadgroup
+UNSEEDED_PYTEST := -m pytest -n $(PROCESSES) --dist loadgroup
+PYTEST := $(UNSEEDED_PYTEST) $(SEEDED)
 
 UNIT_TESTS := tests/unit
 
@@ -32,7 +36,7 @@ MINIMUM_TESTS := $(UNIT_TESTS) $(DRIVER_TESTS) tests/integration/politics/jobs/t
 	politics/cli/test_cli.py politics/cli/test_terminal.py politics/cli/test_services.py politics/cli/test_metrics.py \
 	politics/integrations/test_apscheduler.py discovery/test_beacon.py discovery/test_dnssd.py discovery/test_http.py)
 
-.PHONY: help demo test test-all check docs mysql kubernetes minimum pythons conda conda-setup kubernetes-setup windows windows-setup release repeat bench bench-tiny simulate fuzz chaos clean memcached tools
+.PHONY: help demo test test-all coverage check docs mysql kubernetes minimum pythons conda conda-setup kubernetes-setup windows windows-setup release repeat bench bench-tiny simulate fuzz chaos clean memcached tools
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
@@ -44,6 +48,14 @@ test: memcached .venv/test  ## unit tests and the three entry points; needs only
 
 test-all: test tools .venv/dev  ## make test, then the other servers, the browser and network namespaces (Debian or Ubuntu)
 	@$(BIN)/python $(PYTEST) $(addprefix --ignore=,$(QUICK_TESTS)) $(ARGS)
+
+coverage: memcached .venv/dev  ## make test with branch coverage, reported in htmlcov/; pure modules need over 90%
+	@$(BIN)/coverage erase
+	@$(BIN)/coverage run $(PYTEST) $(QUICK_TESTS) $(ARGS)
+	@$(BIN)/coverage combine --quiet
+	@$(BIN)/coverage html --quiet && echo "Open htmlcov/index.html in a browser."
+	@$(BIN)/coverage json --quiet -o htmlcov/coverage.json
+	@$(BIN)/python -m tests.tools.coverage_floor htmlcov/coverage.json
 
 check: .venv/types  ## ruff, mypy strict, and strict pyright on the examples
 	@$(BIN)/ruff check .
@@ -95,8 +107,8 @@ windows-setup: memcached .venv/windows/installed
 release: .venv/dev  ## build the wheel and sdist in dist/, and try them on every supported Python
 	@$(BIN)/python -m tests.tools.release
 
-repeat: tools .venv/dev  ## run the suite repeatedly and count flaky tests: RUNS=10 BUSY=1
-	@$(BIN)/python -m tests.tools.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy)
+repeat: memcached .venv/test  ## run make test repeatedly and count flaky tests: RUNS=10 BUSY=1 TESTS=path
+	@$(BIN)/python -m tests.tools.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy) -- $(PYTEST) $(or $(TESTS),$(QUICK_TESTS)) $(ARGS)
 
 bench: tools .venv/bench $(if $(shell command -v micromamba),$(KUBERNETES_BIN))  ## benchmarks, as ratios against a baseline from the same run: ARGS=registry
 	@KUBERNETES_BIN=$$(ls -d $(KUBERNETES_BIN) 2>/dev/null) $(BIN)/python -m tests.bench $(ARGS)
@@ -109,14 +121,15 @@ simulate: fuzz  ## make fuzz, then the deterministic simulation of the protocol 
 	@$(BIN)/python -m tests.simulation $(STEPS) $(or $(SEED),0)
 	@$(BIN)/python -m tests.simulation.quorum_model $(STEPS) $(STEPS) $(or $(SEED),0)
 
-fuzz: .venv/dev  ## the property-based tests, with twenty times as many examples
-	@$(BIN)/python $(PYTEST) --timeout 600 --hypothesis-profile thorough -m hypothesis tests/unit tests/security
+fuzz: .venv/dev  ## the property-based tests, with twenty times as many random examples: SEED=7 fixes them
+	@$(BIN)/python $(UNSEEDED_PYTEST) $(if $(CI)$(SEED),$(SEEDED)) --timeout 600 --hypothesis-profile thorough \
+		-m hypothesis tests/unit tests/security
 
 chaos: tools .venv/dev $(if $(filter kubernetes,$(STORE)),.venv/kubernetes $(KUBERNETES_BIN))  ## random faults across network namespaces: MINUTES=5 SEED=7 STORE=memcached (or any other store) FAST_FAILOVER=1
 	@KUBERNETES_BIN=$(KUBERNETES_BIN) $(BIN)/python -m tests.hosts.chaos --minutes $(or $(MINUTES),5) --store $(or $(STORE),memcached) $(if $(SEED),--seed $(SEED)) $(if $(FAST_FAILOVER),--fast-failover)
 
 clean:  ## remove the virtual environment, dist/, site/ and caches
-	rm -rf .venv dist site .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf .venv dist site htmlcov .coverage* .mypy_cache .ruff_cache .pytest_cache .hypothesis
 
 memcached:
 	@sh tests/tools/install_memcached.sh

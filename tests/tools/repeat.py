@@ -1,9 +1,9 @@
 """Run the suite repeatedly to find flaky tests: `make repeat RUNS=10 BUSY=1`.
 
-    python -m tests.tools.repeat --runs 10 --busy -- tests/integration
+    python -m tests.tools.repeat --runs 10 --busy -- -m pytest tests/integration
 
 `--busy` adds two CPU-bound processes, and one that keeps registering and unregistering services on loopback. Arguments
-after `--` are passed to pytest. The output of each failed run is saved to a file.
+after `--` are passed to Python. The output of each failed run is saved to a file.
 """
 
 import argparse
@@ -35,7 +35,6 @@ with Registry("neighbour", interfaces=["127.0.0.1"]) as registry:
             break
         time.sleep(0.05)  # long enough for each change to be announced
 """
-COMMAND = [sys.executable, "-m", "pytest", "-n", "6", "--dist", "loadgroup", "--durations", "25"]
 
 
 @contextlib.contextmanager
@@ -59,7 +58,7 @@ def run(number: int, busy: bool, arguments: list[str]) -> int:
     with tempfile.NamedTemporaryFile("w+", prefix=f"politics-run-{number}-", suffix=".txt", delete=False) as output:
         begun, used = time.monotonic(), os.times().children_user
         with background_load(busy):
-            done = subprocess.run(COMMAND + arguments, cwd=ROOT, stdout=output, stderr=subprocess.STDOUT)
+            done = subprocess.run([sys.executable, *arguments], cwd=ROOT, stdout=output, stderr=subprocess.STDOUT)
             seconds, cpu = time.monotonic() - begun, os.times().children_user - used
         output.seek(0)
         lines = output.read().splitlines()
@@ -78,7 +77,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Run the suite repeatedly, and count the failures.")
     parser.add_argument("--runs", type=int, default=10)
     parser.add_argument("--busy", action="store_true", help="add CPU and mDNS load")
-    parser.add_argument("arguments", nargs="*", help="passed to pytest")
+    parser.add_argument("arguments", nargs="+", help="passed to Python")
     given = parser.parse_args()
     failures = [run(number, given.busy, given.arguments) for number in range(1, given.runs + 1)]
     how = "busy" if given.busy else "quiet"
