@@ -7,8 +7,8 @@ from election._compat import RENAMED
 from election.runtime.lazy_imports import lazy_getattr
 
 _VALUE = r"""(?x)
-    (?<!\w) ' (?: [^'\\] | \\. )* '  # a string, and not an apostrophe
-  | (?<!\w) " (?: [^"\\] | \\. )* "
+    (?<![\w\\]) ' (?: [^'\\] | \\. )* '  # a string, and not an apostrophe
+  | (?<![\w\\]) " (?: [^"\\] | \\. )* "
   | \[ [^][]* \]  # a list
   | [^\s'"[]+  # a word, up to where one of those starts
 """

@@ -109,7 +109,7 @@ class Beacon:
 
     def __init__(self, interfaces: Sequence[str] | None = None, period: Duration = HEARTBEAT_SECONDS) -> None:
         self.interfaces = configured_interfaces(interfaces)
-        self.period = checked_period(total_seconds(period, "period", error=BadTime))
+        self.period = checked_period(total_seconds(period, "heartbeat period", error=BadTime))
         self._engine: Engine | None = None
         self._forked = fork_detector()
 

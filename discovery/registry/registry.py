@@ -123,7 +123,8 @@ class Registry(ServiceConsumer):
         self.app = check_name(app or f"{socket.gethostname()}_{os.getpid()}", "app")
         for setting, value in {"app": app, "ring": ring, "advertise": advertise}.items():
             reject_unexpanded(value or "", setting)
-        heartbeat, interfaces = total_seconds(heartbeat, "heartbeat", error=BadTime), configured_interfaces(interfaces)
+        heartbeat = total_seconds(heartbeat, "heartbeat period", error=BadTime)
+        interfaces = configured_interfaces(interfaces)
 
         self.refused, self._started, self._interfaces = 0, False, interfaces
         self._refusal_log = LogThrottle(log, SystemClock())

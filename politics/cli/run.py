@@ -37,7 +37,7 @@ Targets = Annotated[
     typer.Argument(
         metavar="TARGET",
         help="A worker class (mailer.py:Mailer or package.module:Class) or a Scheduler (shop.py:jobs). "
-        "Several targets share one process.",
+        "The name is optional if the file has only one. Several targets share one process.",
     ),
 ]
 LogLevelOption = Annotated[

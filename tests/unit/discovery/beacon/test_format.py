@@ -121,7 +121,7 @@ def test_ttl_is_three_periods_rounded_up_and_at_least_two_seconds(period: float,
     assert record_ttl_seconds(period) == seconds
 
 
-@pytest.mark.parametrize("period", [0.0, 0.09, 61.0, float("nan"), True, "soon", None])
+@pytest.mark.parametrize("period", [0.0, 0.09, 61.0, float("nan"), True, 4j, None])
 def test_invalid_period_is_rejected(period: Any) -> None:
     for refuse in (
         lambda: Beacon(period=period),
