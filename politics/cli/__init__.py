@@ -52,12 +52,13 @@ COMMANDS = {
 """Command -> its module and the first line of its docstring. A summary has room for about 26 characters."""
 
 SECTIONS = {
-    "Run": ("demo", "run", "lock", "work", "share"),
-    "Monitor": ("status", "history", "dashboard", "doctor", "next"),
-    "Manage": ("pause", "resume", "trigger", "cancel", "resign", "forget", "jobs", "feeds"),
+    "Run": ("demo", "run", "lock"),
+    "Manage": ("pause", "resume", "trigger", "cancel", "next", "resign", "forget"),
+    "Monitor": ("status", "history", "dashboard", "doctor"),
     "Service discovery": ("services", "register", "lookup", "call", "borrow", "ring"),
+    "Add-ons": ("work", "jobs", "feeds", "share"),
 }
-"""How `politics --help` groups the commands."""
+"""How `politics --help` groups the commands. The sections alternate between its left and right column."""
 
 SETTINGS: dict[str, Any] = {"pretty_exceptions_enable": False, "rich_markup_mode": None}
 

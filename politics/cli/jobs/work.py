@@ -85,7 +85,7 @@ def work(
 
     Example: politics work app.jobs:jobs --queues mail,video
     """
-    require_extra()
+    require_extra("A Scheduler is started with `politics run`. A job queue")
     if processes and concurrency:
         raise typer.BadParameter("--processes cannot be combined with --concurrency: each process runs one job")
     if processes and not hasattr(os, "killpg"):
