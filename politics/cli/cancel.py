@@ -45,7 +45,7 @@ def cancel(
     is neither rerun nor retried. A pending retry is dropped. Later runs are not affected.
 
     Exit status:
-      0    the job has returned or its process has gone, or with --wait 0 it was asked to stop
+      0    the job has ended, or with --wait 0 was asked to
       1    nothing is running, or GROUP cannot be canceled
       75   the job is still running after --wait (the request stays)
 

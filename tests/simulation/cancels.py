@@ -19,6 +19,7 @@ from tests.simulation.world import Fault, InvariantViolation, decode_or_none
 
 CANCEL_FAULTS = ("kill", "stop", "resign", "cut", "cancel", "cancel", "cancel", "cancel")
 """Faults that lose no record."""
+MAINTENANCE_FAULTS = ("cancel", "cancel", "cancel", "maintenance")
 
 
 class CanceledRuns:
@@ -62,6 +63,27 @@ class CanceledRuns:
 class SlotCancelWorld(CanceledRuns, SlotRetryWorld):
     """Slots that are canceled."""
 
+    def inject(self, fault: Fault) -> None:
+        if fault.kind == "maintenance":
+            self.lock_while_stopped(fault.seconds)
+        super().inject(fault)
+
+    def lock_while_stopped(self, seconds: float) -> None:
+        """End all workers, and erase the slot but not the commands, as `politics lock` does. Numbering restarts."""
+        data, version = self.store.cells.get("job", (b"", None))
+        record = decode_or_none(data)
+        if record is None:
+            return
+        for process, _worker in self.workers:
+            process.die()
+            self.after(seconds, self.start_worker)
+        self.workers.clear()
+        self.quiet_since = max(self.quiet_since, self.now + seconds)
+        self.store.swap("job", replace(record, note={}).encode(), version)
+        self.store.losses += 1  # its slot history is gone
+        self.canceled.clear()  # a run with one of these numbers is now a different run
+        self.retries.clear()
+
 
 class TickCancelWorld(CanceledRuns, TickRetryWorld):
     """Ticks that are canceled."""
@@ -91,7 +113,21 @@ CAUGHT = tuple(
     for world, rules in BROKEN_RULES.items()
     for what, patch in rules.items()
 )
+REUSES_THE_NUMBER = (politics.worker.agenda, "number_after_cancel", lambda _command, number: number)
+CAUGHT += (
+    Breakage(
+        "cancel",
+        "a canceled number is reused",
+        100_000,
+        (REUSES_THE_NUMBER,),
+        MAINTENANCE_FAULTS,
+        0,
+        SlotCancelWorld,
+        30.0,
+    ),
+)
 SIMULATIONS = [
     ("ticks that are canceled", CANCEL_FAULTS, TickCancelWorld),
     ("slots that are canceled", CANCEL_FAULTS, SlotCancelWorld),
+    ("slots that are canceled and renumbered", MAINTENANCE_FAULTS, SlotCancelWorld),
 ]

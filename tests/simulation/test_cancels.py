@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.cancels import CANCEL_FAULTS, SlotCancelWorld, TickCancelWorld
+from tests.simulation.cancels import CANCEL_FAULTS, MAINTENANCE_FAULTS, SlotCancelWorld, TickCancelWorld
 from tests.simulation.runner import worlds
 
 
@@ -10,3 +10,8 @@ from tests.simulation.runner import worlds
 def test_canceled_runs_stay_canceled(make):
     done = worlds(10_000, kinds=CANCEL_FAULTS, make=make, seconds=30.0)
     assert sum(len(world.canceled) for world in done) > 1
+
+
+def test_old_cancel_misses_later_runs_after_numbering_restarts():
+    done = worlds(20_000, kinds=MAINTENANCE_FAULTS, make=SlotCancelWorld, seconds=30.0)
+    assert sum(world.store.losses for world in done) > 1

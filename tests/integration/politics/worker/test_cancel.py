@@ -8,9 +8,10 @@ import pytest
 
 from tests.support import commands
 from tests.support.processes import running
+from tests.support.waiting import until
 
 APP = """
-import asyncio, sys, threading
+import asyncio, signal, sys, threading
 from politics import Retry, Scheduler, TokenWorker
 
 async def bill(term):
@@ -27,6 +28,11 @@ jobs.cron(["@start", "0 0 1 1 *"], on_error=Retry(backoff=0))(bill)
 class Deaf(TokenWorker):
     group, announce, grace = "NAME/bill", False, 0.2
     perform = staticmethod(deaf)
+
+if __name__ == "__main__":  # as in a web application
+    Deaf(store=sys.argv[1]).start()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    threading.Event().wait()
 """
 
 
@@ -64,6 +70,19 @@ def test_job_that_ignores_a_cancel_ends_its_process(app, name, old_memcached):
         assert commands.politics("cancel", job, *store).status == 0
         assert process.result()[0] == 124
     assert errors(job, store) == ["canceled by an operator"]
+
+
+def test_cancel_fails_until_the_process_of_an_abandoned_job_has_exited(app, name, old_memcached):
+    job, store = f"{name}/bill", ("--store", old_memcached.url)
+    with running(sys.executable, str(app), old_memcached.url) as process:
+        process.line("started 1")
+        assert commands.politics("cancel", job, "--wait", "0", *store).status == 0
+        until(lambda: commands.politics("history", job, *store).out.count("canceled"))
+        refused = commands.politics("cancel", job, "--wait", "0.1", *store)
+        assert refused.status == 75
+        assert str(process.popen.pid) in refused.err
+        process.stop()
+    assert commands.politics("cancel", job, *store).status == 1
 
 
 def test_repeated_option_with_one_value_is_reported():

@@ -9,7 +9,7 @@ from politics.scheduling.isolation import must_wait
 from politics.worker.attempts import Attempts
 from politics.worker.cron.schedule import Every
 from politics.worker.cron.ticks import Tick, TickPolicy, next_turn, read_note
-from politics.worker.slots import Failures
+from politics.worker.slots import Cause, Failures
 
 NOW_MS = 1_800_000_000_000
 
@@ -37,6 +37,20 @@ def test_crashes_of_earlier_ticks_count_but_their_errors_do_not():
     twice = next_turn(once, rules, NOW_MS + 120_000, crashed=True).tick
     failing = Tick(NOW_MS, failures=Failures(9, "KeyError: 'vat'"))
     assert [must_wait(tick, [after_crashes(2)]) for tick in (once, twice, failing)] == [False, True, False]
+
+
+@pytest.mark.parametrize(
+    ("failure", "is_suspect"),
+    [
+        (Failures(2, "any wording", cause=Cause.CRASH).note(), True),
+        (Failures(2, "its process crashed", cause=Cause.EXIT).note(), False),
+        ({"failures": 2, "error": "its process crashed 2 times"}, True),  # as 0.4.0 writes it
+        ({"failures": 2, "error": "KeyError", "cause": ["crash"]}, False),
+    ],
+)
+def test_recorded_cause_decides_whatever_the_error_says(failure, is_suspect):
+    tick = read_note({"tick": NOW_MS, "work": "running", **failure})
+    assert must_wait(tick, [after_crashes(2)]) == is_suspect
 
 
 def test_job_stays_a_suspect_in_the_tick_after_one_that_was_given_up():

@@ -1,6 +1,7 @@
 """`Group`, canceled runs and selective retries, for workers and schedulers alike, on a fake clock."""
 
 import asyncio
+import os
 import pickle
 import threading
 from datetime import datetime
@@ -8,8 +9,8 @@ from itertools import pairwise
 
 import pytest
 
-from election import BadPolicy, ElectionError
-from politics import Group, Retry, Scheduler
+from election import BadPolicy, Candidate, ElectionError
+from politics import Group, Retry, Scheduler, TokenWorker
 from politics.runtime.outcome import CANCELED
 from tests.unit.politics.worker.test_extra_runs import ALL_KINDS, GROUP, ON_SCHEDULE, YESTERDAY, failing
 from tests.unit.politics.worker.test_extra_runs import start as start
@@ -60,6 +61,53 @@ def test_cancel_abandons_a_job_that_ignores_it(start, fake_clock, group):
     assert endings(group) == [("interrupted", CANCELED)]
     fake_clock.advance(30)
     assert len(runs) == len(group.history()) == 1
+
+
+@ALL_KINDS
+def test_cancel_waits_until_an_abandoned_job_has_returned(start, fake_clock, group):
+    returned = []
+    start(lambda _term: (fake_clock.wait(threading.Event(), 45), returned.append(True)))
+    fake_clock.advance(10)
+    with pytest.raises(TimeoutError, match=f"process {os.getpid()} "):
+        group.cancel(wait=0)
+    fake_clock.advance(15)
+    assert not group.cancel()  # the run is over
+    with pytest.raises(TimeoutError, match=f"process {os.getpid()} .* without the lease"):
+        group.cancel(wait=0)
+    fake_clock.advance(28)
+    assert returned
+    assert not group.cancel(wait=0)
+
+
+@ALL_KINDS
+def test_job_that_ignores_a_cancel_and_a_shutdown_is_not_reported_as_ended(start, fake_clock, group):
+    processes = start(lambda _term: fake_clock.wait(threading.Event(), 45))
+    fake_clock.advance(10)
+    group.cancel()
+    fake_clock.advance(4)
+    next(process for process in processes if process.is_leader).stop(grace=1)
+    fake_clock.advance(5)
+    with pytest.raises(TimeoutError, match="without the lease"):
+        group.cancel(wait=0)
+
+
+def test_old_cancel_does_not_stop_a_run_after_a_lock_has_erased_the_iteration(fake_clock, fake_store, group):
+    completed = []
+
+    def job(term):
+        if not term.lost.wait(20):
+            completed.append(term.iteration)
+
+    worker = TokenWorker(group=GROUP, iteration_length=60)
+    worker.start(job)
+    fake_clock.advance(70)
+    assert group.cancel()
+    fake_clock.advance(5)
+    worker.stop()
+    Candidate(fake_store.link(), GROUP).attempt().resign()
+    worker.start(job)
+    fake_clock.advance(100)
+    assert completed == [1, 3, 4]
 
 
 @ALL_KINDS

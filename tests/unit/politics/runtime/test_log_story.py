@@ -1,0 +1,97 @@
+"""The log at INFO says what a worker is set up to do, how each run ended, and who has died."""
+
+import logging
+import os
+import traceback
+
+import pytest
+
+from politics import Retry, Scheduler, ShardWorker, TokenWorker
+from tests.unit.politics.worker.test_extra_runs import ALL_KINDS, failing
+from tests.unit.politics.worker.test_extra_runs import start as start
+
+
+@pytest.fixture(autouse=True)
+def log_at_info(caplog):
+    caplog.set_level(logging.INFO)
+
+
+def logged(caplog, event):
+    return [record for record in caplog.records if getattr(record, "event", "") == event]
+
+
+def takeover_warnings(caplog):
+    return [record for record in caplog.records if "took over" in record.getMessage()]
+
+
+def test_start_up_states_the_schedule(fake_clock, caplog):
+    TokenWorker(group="interval", iteration_length=90).start(print)
+    TokenWorker(group="nightly", schedule="0 3 * * *", timezone="Asia/Tokyo").start(print)
+    jobs = Scheduler("shop")
+    jobs.cron("5 4 * * *", name="bill")(print)
+    jobs.start()
+    fake_clock.advance(1)
+    for setting in ("every 90 s", "'0 3 * * *' in Asia/Tokyo", "'5 4 * * *'", "store: "):
+        assert setting in caplog.text
+
+
+@ALL_KINDS
+def test_routine_run_logs_only_its_start_and_its_end(start, fake_clock, caplog):
+    start(lambda _term: fake_clock.advance(7))
+    fake_clock.advance(150)  # until both processes have led, if they take turns
+    caplog.clear()
+    fake_clock.advance(120)
+    assert [record.event for record in caplog.records] == ["slot_started", "slot_done"] * 2
+    assert "7.0 s" in logged(caplog, "slot_done")[0].getMessage()
+
+
+@ALL_KINDS
+def test_retry_blames_no_other_leader_and_its_traceback_starts_in_the_job(start, fake_clock, caplog):
+    start(failing([]), on_error=Retry(retries=1, backoff=5))
+    fake_clock.advance(40)
+    retry = logged(caplog, "slot_started")[1].getMessage()
+    assert "attempt 2" in retry
+    assert "leader" not in retry
+    first_frame = traceback.extract_tb(logged(caplog, "slot_failed")[0].exc_info[2])[0]
+    assert os.path.basename(first_frame.filename) == "test_extra_runs.py"
+
+
+@ALL_KINDS
+@pytest.mark.parametrize("end", ["crash", "stop"])
+def test_only_a_takeover_after_a_crash_is_a_warning(start, fake_clock, caplog, end):
+    processes = start(lambda term: (term.lost.wait(50), term.check()))
+    fake_clock.advance(10)
+    leader = next(process for process in processes if process.is_leader)
+    fake_clock.pause(leader) if end == "crash" else leader.stop()
+    fake_clock.advance(20)
+    warnings = takeover_warnings(caplog)
+    assert [record.levelname for record in warnings] == (["WARNING"] if end == "crash" else [])
+    assert all(str(os.getpid()) in record.getMessage() for record in warnings)
+
+
+def test_dead_member_is_reported_once_for_all_its_shards(two_workers, fake_clock, caplog):
+    first, second = two_workers(type("Index", (ShardWorker,), {"group": "index", "shards": 6, "perform": print}))
+    fake_clock.advance(30)
+    fake_clock.pause(first)
+    fake_clock.advance(30)
+    assert len(second.owned) == 6
+    assert len(takeover_warnings(caplog)) == 1
+
+
+def test_standby_does_not_end_on_the_name_of_a_dead_leader(fake_clock, caplog):
+    def start_worker(eligible):
+        worker = TokenWorker(group="job", sticky=True)
+        worker.eligible = lambda: eligible
+        worker.start(lambda: None)
+        fake_clock.advance(15)
+        return worker
+
+    leader = start_worker(eligible=True)
+    start_worker(eligible=False)
+    assert "the leader is" in caplog.messages[-1]
+    fake_clock.pause(leader)
+    fake_clock.advance(20)
+    assert "no longer leads" in caplog.messages[-1]
+    caplog.clear()
+    start_worker(eligible=True)
+    assert "the leader is" in caplog.text
