@@ -179,18 +179,19 @@ class GroupWorker(Member, Daemon, Generic[W]):
         return {
             "candidate": self._candidate,
             "clock": self._clock,
-            "announcer": self._make_announcer(self._candidate) if self.announce else None,
+            "announcer": self._make_announcer(self._candidate, self._describe_timing()) if self.announce else None,
             "on_event": self._deliver_event,
             "rng": self._jitter_source,
             "history": HistoryWriter(self._register),
             "limit": self._effective_time_limit,
-            "settings": f"{self._describe_timing()}; store: {describe_store(self._register)}",
+            "settings": f"schedule: {self._describe_timing()}; store: {describe_store(self._register)}",
         }
 
     def _describe_timing(self) -> str:
+        """Describe the schedule. Peers compare this text, so rewording it makes them disagree during an upgrade."""
         if self._tick_rules:
-            return f"schedule: {self._tick_rules.schedule}"
-        return f"schedule: every {total_seconds(self.iteration_length, 'iteration_length'):g} s"
+            return str(self._tick_rules.schedule)
+        return f"every {total_seconds(self.iteration_length, 'iteration_length'):g} s"
 
     def __repr__(self) -> str:
         scheduled = isinstance(self.schedule, str) or getattr(self, "_tick_rules", None)
