@@ -95,9 +95,9 @@ def test_recipe(framework: str, store: str, tmp_path: Path, monkeypatch: pytest.
         samples = until(lambda: scrape(port))
         assert samples["politics_slots_total"] == 1
         assert samples["politics_last_slot_done_timestamp_seconds"] > 0
-        exported = until(lambda: get(port, "/metrics")).text
         alerted_on = set(re.findall(r"politics_\w+", (ROOT / "deploy/alerts.yaml").read_text()))
-        assert [name for name in alerted_on if f"\n{name}{{" not in exported] == []
+        alerted_on.remove("politics_problem")  # a healthy group has none
+        until(lambda: alerted_on <= {*re.findall(r"^(\w+){", until(lambda: get(port, "/metrics")).text, re.MULTILINE)})
 
         with running(sys.executable, "-m", "politics", "trigger", JOB):
             until(lambda: sum("sent the sales report" in line for line in server.lines) == 2, "half of a second run")
