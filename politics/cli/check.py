@@ -4,7 +4,6 @@ import contextlib
 import io
 import os
 import queue
-import shlex
 import threading
 import time
 from collections.abc import Callable
@@ -16,9 +15,10 @@ import typer
 from election import BadPolicy, BadStoreURL, ElectionError
 from election.clock import SystemClock
 from politics.cli.common import printable
+from politics.health.status import Kind
 from politics.ops.overview.groups import GroupPoller
-from politics.ops.overview.health_check import Status, check_incidents, check_recent_runs, format_result, own_groups
-from politics.ops.overview.timeline import History
+from politics.ops.overview.health_check import Status, check_problems, check_recent_runs, format_result, own_groups
+from politics.ops.overview.row import Row
 
 TIMEOUT_SECONDS = 7.0
 """Nagios kills a plugin after 10 s, and Python needs part of that to start."""
@@ -63,7 +63,7 @@ def check(
                 if ran_within is None:
                     results.put(_poll_until_settled(rows, groups))
                 else:
-                    results.put(check_recent_runs(rows.poll(), ran_within, rows.now))
+                    results.put(check_recent_runs(rows.poll(), ran_within))
         except (BadStoreURL, BadPolicy) as exc:
             results.put((Status.UNKNOWN, str(exc)))
         except ElectionError as exc:
@@ -93,20 +93,22 @@ def check(
 
 def _poll_until_settled(rows: GroupPoller, groups: list[str]) -> tuple[Status, str]:
     """Poll until nothing is critical or `RECHECK_SECONDS` has passed, and return the last result."""
-    history, until = History(required=groups), now() + RECHECK_SECONDS
+    until = now() + RECHECK_SECONDS
     while True:
         found = rows.poll() if groups else own_groups(rows.poll())
-        history.update(found, rows.now)
-        status, text = check_incidents(history.open_incidents(rows.now), found)
+        status, text = check_problems(found)
         if status is Status.UNKNOWN and rows.error:
             return status, f"{rows.error}."
         if status is not Status.CRITICAL:
             return status, " ".join(filter(None, [text, rows.listing_warning, rows.error]))
         if now() >= until:
-            idle = {trouble.about for trouble in history.open_incidents(rows.now) if trouble.kind == "leaderless"}
-            jobs = [row["group"] for row in found if "tick" in row and row["group"] in idle and not row["members"]]
-            if jobs and jobs[0] not in groups:
-                return status, f"{text} If {jobs[0]} was removed, run: politics forget {shlex.quote(jobs[0])}"
-            locks = [row["group"] for row in found if "ran" in row and not row["leader"]] if groups else []
-            return status, f"{text} If {locks[0]} is a cron job, add --ran-within 26h." if locks else text
+            return status, text + _cron_hint(found)
         time.sleep(POLL_SECONDS)
+
+
+def _cron_hint(rows: list[Row]) -> str:
+    """Return the advice for a named cron lock, which is free between its runs."""
+    for row in rows:
+        if row.required and row.lease.kind is Kind.LOCK and row.lease.succeeded and not row.lease.leader:
+            return f" If {row.group} is a cron job, add --ran-within 26h."
+    return ""

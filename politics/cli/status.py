@@ -6,7 +6,7 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterator
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import typer
 from rich.text import Text
@@ -20,13 +20,13 @@ from politics.cli.lock import parse_period
 from politics.cli.options import WatchOption
 from politics.cli.readonly import existing_register, without_creating
 from politics.cli.refresh import refresh_forever
+from politics.cli.status_json import json_row
 from politics.cli.status_view import render_status, render_to_fit
-from politics.ops.overview.announced import STORE, Row, from_announcements, is_announced, with_prefix_in_group
+from politics.ops.overview.announced import from_announcements, with_prefix_in_group
 from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.health_check import Status
-from politics.ops.overview.row import INTERNAL_KEYS
-from politics.ops.overview.summaries import last_success, store_errors
-from politics.ops.overview.timeline import History
+from politics.ops.overview.row import Row
+from politics.ops.overview.summaries import store_errors
 from politics.peers.directory import listening
 from politics.peers.peer import Peer
 from politics.settings import default_store, explain_default_store
@@ -60,8 +60,8 @@ def status(
 ) -> None:
     """Show leaders and standbys.
 
-    For each group, shows its state, the remaining lease, the next and last run, the leader, and the members
-    discovered within one second. SPLIT means that members of a group use different stores.
+    For each group, shows its state and problems, the remaining lease, the next and last run, the leader, and the
+    members discovered within one second.
 
     Without a store, shows every group found over mDNS or in the default SQLite file. Rows marked mDNS come from
     announcements alone; the command never connects to an announced store.
@@ -92,7 +92,7 @@ def status(
             discover_peers(register if configured else None) as peers,
         ):
             # JSON includes every row, because a script cannot read the hint about hidden ones.
-            yield GroupPoller(register, where, groups, peers, math.inf if as_json else SHOW_ALL_LIMIT)
+            yield GroupPoller(register, where, groups, peers, math.inf if as_json else SHOW_ALL_LIMIT, strict=checks)
 
     if checks:
         if watch or wide or as_json:
@@ -104,37 +104,38 @@ def status(
     if ran_within:
         raise typer.BadParameter("--ran-within requires --check")
     with open_rows() as poller:
-        history = History()
+        _show(poller, configured=configured, watch=watch, wide=wide, as_json=as_json)
 
-        def poll(recheck_seconds: float = 0.0) -> list[Row]:
-            rows, until = poller.poll(), time.monotonic() + recheck_seconds
-            while time.monotonic() < until and poller.may_be_skew(rows):
-                history.update(rows, poller.now)  # it may only be clock skew: wait for a renewal or a heartbeat
-                time.sleep(POLL_SECONDS)
-                rows = poller.poll()
-            rows = [poller.with_suggestion(row if configured else from_announcements(row)) for row in rows]
-            return [poller.with_last_success(row) for row in rows]
 
-        def render(rows: list[Row]) -> Text | str:
-            if as_json:
-                return json.dumps([json_row(row) for row in rows])
-            history.update([row for row in rows if not is_announced(row)], poller.now)
-            rows = [history.with_state(row, poller.now) for row in poller.recent_runs.add_to(rows)]
-            nothing = not configured and all(row["state"] == "unknown" and "similar" not in row for row in rows)
-            notes = [*(store_errors(rows) if watch else ()), poller.hint or (NOTHING_FOUND if nothing else "")]
-            view = render_to_fit if watch and out.is_live else render_status
-            return view(rows, notes, history.open_incidents(poller.now), wide=wide)
+def _show(poller: GroupPoller, *, configured: bool, watch: bool, wide: bool, as_json: bool) -> NoReturn:
+    """Print the groups once, or until Ctrl-C."""
 
-        rows = poll(0.0 if watch else RECHECK_SECONDS)
-        if watch:
-            if poller.error and (as_json or poller.error not in store_errors(rows)):  # else it is below the table
-                print_error(poller.error)
-            # Poll even if the store sends change notifications, because the remaining lease time keeps changing.
-            refresh_forever(render(rows), lambda: render(poll()))
-        out.print(render(rows))
-        for error in dict.fromkeys(filter(None, [*store_errors(rows), poller.error])):
-            print_error(error)
-        raise typer.Exit(poller.status)
+    def poll(recheck_seconds: float = 0.0) -> list[Row]:
+        rows, until = poller.poll(), time.monotonic() + recheck_seconds
+        while time.monotonic() < until and poller.may_be_skew(rows):
+            time.sleep(POLL_SECONDS)  # it may only be clock skew: wait for a renewal or a heartbeat
+            rows = poller.poll()
+        rows = [poller.with_suggestion(row if configured else from_announcements(row)) for row in rows]
+        return [poller.with_last_success(row) for row in rows]
+
+    def render(rows: list[Row]) -> Text | str:
+        if as_json:
+            return json.dumps([json_row(row) for row in rows])
+        nothing = not configured and all(row.is_unknown and not row.similar for row in rows)
+        notes = [*(store_errors(rows) if watch else ()), poller.hint or (NOTHING_FOUND if nothing else "")]
+        view = render_to_fit if watch and out.is_live else render_status
+        return view(poller.recent_runs.add_to(rows), notes, wide=wide)
+
+    rows = poll(0.0 if watch else RECHECK_SECONDS)
+    if watch:
+        if poller.error and (as_json or poller.error not in store_errors(rows)):  # else it is below the table
+            print_error(poller.error)
+        # Poll even if the store sends change notifications, because the remaining lease time keeps changing.
+        refresh_forever(render(rows), lambda: render(poll()))
+    out.print(render(rows))
+    for error in dict.fromkeys(filter(None, [*store_errors(rows), poller.error])):
+        print_error(error)
+    raise typer.Exit(poller.status)
 
 
 @contextlib.contextmanager
@@ -165,12 +166,3 @@ def discover_peers(register: Register | None) -> Iterator[Callable[[], list[Peer
             print_error(f"Cannot discover members: {exc}")
             peers = list
         yield peers if register else lambda: [with_prefix_in_group(peer) for peer in peers()]
-
-
-def json_row(row: Row) -> Row:
-    """Return a row as `--json` prints it."""
-    return {key: value for key, value in row.items() if key not in INTERNAL_KEYS} | {
-        "members": row.get("processes") or row["members"],
-        "source": row.get("source", STORE),
-        "last_success": last_success(row),
-    }

@@ -2,91 +2,113 @@
 
 import re
 import shlex
-import time
 from collections.abc import Sequence
 
 from rich.text import Text
 
 from election.durations import format_duration
 from politics.cli.common import CONTINUATION_INDENT, aligned, fits, out, screen_lines, styled, wrapped
-from politics.ops.overview.announced import Row, is_announced
-from politics.ops.overview.incidents import Incident
+from politics.health.status import LeaseState
+from politics.health.verdict import Level, Problem, Reason, worst_first, worst_level
+from politics.ops.overview.row import Row
 from politics.ops.overview.summaries import detail_lines, process_lines
-from politics.ops.overview.wording import last_run, next_run, roughly, state_label
+from politics.ops.overview.wording import iso_time, last_run, roughly, state_label
 
-KINDS_IN_REMARKS = ("unreadable", "shards", "split", "elsewhere", "paused")
-"""The kinds of problem that `detail_lines` already describes."""
+Table = list[tuple[str, ...]]
+"""The titles, and then the cells of each group."""
 
 TITLES = ("group", "state", "lease", "iteration", "fence", "renewed", "source", "next run", "last run", "leader")
 """The columns. Those with host names come last, because they may be long."""
-
-STATE_COLOURS = {
-    **dict.fromkeys(("active", "running", "idle", "sharded", "online"), "green"),
-    **dict.fromkeys(("unknown", "paused", "restored"), "yellow"),
-    **dict.fromkeys(("no leader", "split", "no store", "unreachable", "unreadable"), "red"),
-}
+LEASE_TITLES = ("lease", "iteration", "fence", "renewed")
+"""With `--wide`, these columns move to a line below the group if the table does not fit."""
+COLOURS = {Level.OK: "green", Level.WARNING: "yellow", Level.CRITICAL: "red"}
 
 
-def render_status(
-    rows: list[Row], notes: Sequence[str] = (), incidents: Sequence[Incident] = (), *, wide: bool = False
-) -> Text:
+def render_status(rows: list[Row], notes: Sequence[str] = (), *, wide: bool = False) -> Text:
     """Render one line per group, with its problems and members below it. Nothing is truncated."""
     table = _fitting_table(rows, wide)
-    too_wide = "leader" not in table[0]  # the leader is also listed first among the members
     lines = _with_title(table)
     for row, line in zip(rows, lines[1:], strict=True):
-        problems = [item.text for item in _own_incidents(row, incidents) if item.kind not in KINDS_IN_REMARKS]
-        leader_line = _unlisted_leader(row) if too_wide else []
-        reason = {"trouble": ""} if row["state"] == "unreachable" else {}  # reported once, not for each group
-        _colour_state(line, row, troubled=bool(problems))
-        line.append_text(_details([*problems, *leader_line, *detail_lines(row | reason, wide), *_announced_store(row)]))
+        details = [*_problem_lines(row), *_run_age(row)]
+        if wide:
+            details += _moved_cells(row, table[0])
+        if "leader" not in table[0]:
+            details += _unlisted_leader(row)
+        _colour_state(line, row)
+        line.append_text(_details([*details, *detail_lines(row, wide), *_announced_store(row)]))
     lines = [*lines, *_schedulers(rows, wide)] if rows else [styled(("no groups", "bold"))]
-    stopped = {row["group"]: row["scheduler"] for row in rows if _is_stopped_job(row)}
-    affected = ", ".join(dict.fromkeys(stopped.get(item.about, item.about) for item in incidents if item.about))
+    affected = _affected(rows)
     if affected and out.is_screen and sum(len(screen_lines(line)) for line in lines) >= out.size.height:
         lines.append(wrapped(styled(f"needs attention: {affected}"), out))  # the details may have scrolled away
     return Text("\n").join([*lines, *_footer(rows, notes)])
 
 
-def render_to_fit(rows: list[Row], notes: Sequence[str], incidents: Sequence[Incident], *, wide: bool = False) -> Text:
+def render_to_fit(rows: list[Row], notes: Sequence[str], *, wide: bool = False) -> Text:
     """Render the status to fit the screen. If it is too long, omit the details and show the worst groups first."""
     room = out.size.height - 1  # leave a line for the cursor
-    if len(whole := screen_lines(render_status(rows, notes, incidents, wide=wide))) <= room:
+    whole = screen_lines(render_status(rows, notes, wide=wide))
+    if len(whole) <= room:
         return Text("\n").join(whole)
-    problems = dict.fromkeys(item.about for item in incidents)  # worst first
-    rows = sorted(rows, key=lambda row: [*problems, row["group"]].index(row["group"]))
+    rows = _worst_rows_first(rows)
     table = _fitting_table(rows, wide=False)
-    if "leader" not in table[0] and not any("scheduler" in row for row in rows):  # no member list names the leaders
+    if "leader" not in table[0] and not any(row.scheduler for row in rows):  # no member list names the leaders
         table = _without(_table(rows, wide=False), "iteration", "lease", "last run")
     title, *groups = _with_title(table)
     footer = Text("\n").join([*_schedulers([*filter(_is_stopped_job, rows)], wide), *_footer(rows, notes)])
     lines, last, left = screen_lines(title), screen_lines(footer), len(rows)
     for row, line in zip(rows, groups, strict=True):
-        _colour_state(line, row, troubled=row["group"] in problems)
-        more = screen_lines(line.append_text(_details([item.text for item in _own_incidents(row, incidents)])))
+        _colour_state(line, row)
+        more = screen_lines(line.append_text(_details(_problem_lines(row))))
         if len(lines) + len(more) + 2 + len(last) > room:
             break
-        lines, left = [*lines, *more], left - 1
+        lines += more
+        left -= 1
     rest = [wrapped(Text(f"{left} more: enlarge the terminal, or name the groups to watch"), out)] if left else []
     return Text("\n").join([*lines, *rest, *last])
 
 
+def _worst_rows_first(rows: list[Row]) -> list[Row]:
+    by_group = {row.group: row for row in rows}
+    troubled = [problem.about for problem in worst_first(row.problems[0] for row in rows if row.problems)]
+    return [*(by_group[group] for group in troubled), *(row for row in rows if not row.problems)]
+
+
+def _affected(rows: list[Row]) -> str:
+    """List the groups that have a problem of their own, and the schedulers that have stopped."""
+    troubled = [row for row in _worst_rows_first(rows) if row.reasons - {Reason.STORE}]
+    return ", ".join(dict.fromkeys(row.scheduler if _is_stopped_job(row) else row.group for row in troubled))
+
+
 def _is_stopped_job(row: Row) -> bool:
-    return "stopped" in row and "scheduler" in row
+    return row.stopped and bool(row.scheduler)
 
 
-def _own_incidents(row: Row, incidents: Sequence[Incident]) -> list[Incident]:
-    """Return a group's incidents. That a scheduler has stopped is reported once, not for each of its jobs."""
-    own = [item for item in incidents if item.about == row["group"]]
-    return [item for item in own if item.kind != "stopped" or not _is_stopped_job(row)]
+def _problem_lines(row: Row) -> list[str]:
+    """Return a group's problems. An unreachable store or a stopped scheduler is reported once, not for each group."""
+    reported_once = set() if row.announced else {Reason.STORE}
+    if _is_stopped_job(row):
+        reported_once.add(Reason.STOPPED)
+    return [_describe_problem(problem) for problem in row.problems if problem.reason not in reported_once]
+
+
+def _describe_problem(problem: Problem) -> str:
+    since = iso_time(problem.since)
+    return f"{problem.text} Since {since}." if since else problem.text
+
+
+def _run_age(row: Row) -> list[str]:
+    """Return a line with the age of the current run, if a problem has taken its place in the state column."""
+    if row.running_for is None or state_label(row) == "running":
+        return []
+    return [f"running for {roughly(row.running_for)}"]
 
 
 def _schedulers(rows: list[Row], wide: bool) -> list[Text]:
     """Return the processes of each scheduler, which all its jobs share."""
     jobs: dict[str, list[Row]] = {}
     for row in rows:
-        if row.get("processes") or _is_stopped_job(row):
-            jobs.setdefault(row["scheduler"], []).append(row)
+        if row.processes or _is_stopped_job(row):
+            jobs.setdefault(row.scheduler, []).append(row)
     return [
         wrapped(styled(f"processes of {name}:"), out).append_text(
             _details([*process_lines(its_jobs, wide)] or ["all have stopped"])
@@ -95,62 +117,67 @@ def _schedulers(rows: list[Row], wide: bool) -> list[Text]:
     ]
 
 
-def _fitting_table(rows: list[Row], wide: bool) -> list[tuple[str, ...]]:
+def _fitting_table(rows: list[Row], wide: bool) -> Table:
     """Return the most detailed table that fits the terminal, or else the narrowest. A pipe gets every column."""
     table = _table(rows, wide)
     if not out.is_screen:
         return table
-    optional = () if wide else ("iteration", "lease")
     brief = _table(rows, wide, brief=True)
     layouts = [
         table,
-        _without(table, *optional[:1]),
-        _without(table, *optional),
-        _without(brief, *optional),
-        _without(table, *optional, "leader"),
-        _without(brief, *optional, "leader"),
+        _without(table, *(LEASE_TITLES if wide else ["iteration"])),
+        _without(table, *LEASE_TITLES),
+        _without(brief, *LEASE_TITLES),
+        _without(table, *LEASE_TITLES, "leader"),
+        _without(brief, *LEASE_TITLES, "leader"),
     ]
     return next(filter(fits, layouts), layouts[-1])
 
 
-def _table(rows: list[Row], wide: bool, *, brief: bool = False) -> list[tuple[str, ...]]:
+def _table(rows: list[Row], wide: bool, *, brief: bool = False) -> Table:
     """Return the titles and cells, without the optional columns that are empty in every row."""
-    now = time.time()
-    lines = [_cells(row, wide, now, brief) for row in rows]
+    lines = [_cells(row, wide, brief) for row in rows]
     titles = [title for title in TITLES if title in ("group", "state", "leader") or any(line[title] for line in lines)]
     table = [tuple(titles), *(tuple(line[title] or "-" for title in titles) for line in lines)]
-    return table if any(map(is_announced, rows)) else _without(table, "source")
+    return table if any(row.announced for row in rows) else _without(table, "source")
 
 
-def _without(table: list[tuple[str, ...]], *titles: str) -> list[tuple[str, ...]]:
+def _without(table: Table, *titles: str) -> Table:
     return [tuple(cell for title, cell in zip(table[0], line, strict=True) if title not in titles) for line in table]
 
 
-def _colour_state(line: Text, row: Row, *, troubled: bool) -> None:
-    colour = "red" if row["split"] else STATE_COLOURS.get(state(row), "")
-    if troubled and colour != "red":
-        colour = "yellow"
-    if (start := line.plain.find(state(row), len(row["group"] or "-"))) >= 0:
-        line.stylize(colour, start, start + len(state(row)))
+def _moved_cells(row: Row, shown: Sequence[str]) -> list[str]:
+    """Return a line with the facts about the lease that have no column."""
+    cells = _cells(row, wide=True, brief=False)
+    moved = [f"{title} {cells[title]}" for title in LEASE_TITLES if cells[title] and title not in shown]
+    return [", ".join(moved)] if moved else []
+
+
+def _colour_state(line: Text, row: Row) -> None:
+    label = state_label(row)
+    start = line.plain.find(label, len(row.group or "-"))
+    if start >= 0 and not row.unused:
+        line.stylize(COLOURS[worst_level(row.problems)], start, start + len(label))
 
 
 def _unlisted_leader(row: Row) -> list[str]:
-    """Return a line that names the leader, unless it is one of the listed members."""
-    is_listed = any(member["leads"] for member in row["members"])
-    role = "last leader" if row["state"] == "silent" else "leader"
-    return ["{host}:{pid} ".format_map(row["leader"]) + role] if row["leader"] and not is_listed else []
+    """Return a line that names the leader, unless it is one of the listed members or processes."""
+    holder = row.lease.holder
+    if holder is None or any(peer.leads for peer in (*row.members, *row.processes)):
+        return []
+    return [f"{holder} {'leader' if row.lease.leader else 'last leader'}"]
 
 
 def _announced_store(row: Row) -> list[str]:
     """Return the line with the store that a group announces. A split group shows one for each member instead."""
-    if not is_announced(row) or row["split"] or not row["store"]:
+    if not row.announced or row.split or not row.store:
         return []
-    local = re.match(r"(sqlite|memory):|[a-z+]+://(/|localhost\b|127\.|\[::1\])", row["store"])
-    hosts = [member["host"] for member in row["members"] if member["store_url"] == row["store"]]
-    return [f"store: {shlex.quote(row['store'])}" + (f" (local to {hosts[0]})" if local else "")]
+    local = re.match(r"(sqlite|memory):|[a-z+]+://(/|localhost\b|127\.|\[::1\])", row.store)
+    hosts = [member.host for member in row.members if member.store_url == row.store]
+    return [f"store: {shlex.quote(row.store)}" + (f" (local to {hosts[0]})" if local else "")]
 
 
-def _with_title(table: Sequence[Sequence[str]]) -> list[Text]:
+def _with_title(table: Table) -> list[Text]:
     title, *lines = aligned(table)
     title.stylize("bold")
     return [title, *lines]
@@ -165,50 +192,62 @@ def _details(details: Sequence[str]) -> Text:
 
 def _footer(rows: list[Row], notes: Sequence[str]) -> list[Text]:
     """Return the footer: the stores, and then the notes."""
-    addresses = dict.fromkeys(row["store"] for row in rows if row["store"] and not is_announced(row))
+    addresses = dict.fromkeys(row.store for row in rows if row.store and not row.announced)
     stores = [f"store: {shlex.quote(place)}" for place in addresses]
-    if any(map(is_announced, rows)):
+    if any(row.announced for row in rows):
         stores.append("mDNS rows show what the workers announce. Add --store URL to read the leases.")
     return [wrapped(styled(text), out) for text in [*stores, *notes] if text]
 
 
-def _cells(row: Row, wide: bool, now: float, brief: bool) -> dict[str, str]:
+def _cells(row: Row, wide: bool, brief: bool) -> dict[str, str]:
     """Return a group's cells by title."""
+    lease = row.lease
     return {
-        "group": row["group"] or "",
-        "state": state(row),
-        "lease": f"{row['lease_left']:.1f} s" if row["leader"] and "lease_left" in row else "",
-        "iteration": str(row.get("slot") or ""),
-        "fence": str(row.get("fence") or "") if wide else "",
-        "renewed": f"{format_duration(row['renewed'])} ago" if wide and "renewed" in row else "",
-        "source": "mDNS" if is_announced(row) else "store",
-        "next run": _describe_next_run(row, now),
-        "last run": _describe_last_run(row, now, brief),
-        "leader": f"{row['shards']['count']} shards" if "shards" in row else leader(row),
+        "group": row.group,
+        "state": _describe_state(row),
+        "lease": f"{row.lease_left:.1f} s" if lease.holder and row.has_record else "",
+        "iteration": str(lease.iteration or ""),
+        "fence": str(lease.fence or "") if wide else "",
+        "renewed": f"{format_duration(row.renewed)} ago" if wide and row.has_record else "",
+        "source": "mDNS" if row.announced else "store",
+        "next run": _describe_next_run(row),
+        "last run": _describe_last_run(row, brief),
+        "leader": _describe_leader(row),
     }
 
 
-def _describe_next_run(row: Row, now: float) -> str:
-    if (due := next_run(row)) is None or state(row) == "not in use":
+def _describe_state(row: Row) -> str:
+    label = state_label(row)
+    if label == "running" and row.running_for is not None:
+        return f"running {roughly(row.running_for)}"
+    return label
+
+
+def _describe_next_run(row: Row) -> str:
+    if row.lease.next_run is None or row.unused:
         return ""
-    return f"in {roughly(due - now)}" if due >= now + 1 else "now" if due > now - 1 else f"{roughly(now - due)} late"
+    wait = row.lease.next_run - row.now
+    if abs(wait) < 1:
+        return "now"
+    return f"in {roughly(wait)}" if wait > 0 else f"{roughly(-wait)} late"
 
 
-def _describe_last_run(row: Row, now: float, brief: bool) -> str:
+def _describe_last_run(row: Row, brief: bool) -> str:
     """Describe the last run, with its host unless that is the leader's. `brief` omits the duration."""
-    if (run := last_run(row)) is None:
+    run, holder = last_run(row), row.lease.holder
+    if run is None:
         return ""
-    when = "" if run.at is None else f"{roughly(now - run.at)} ago, "
-    is_elsewhere = run.host and run.host != (row["leader"] or {}).get("host")
-    return f"{when}{run.outcome if brief else run.result}" + (f" on {run.host}" if is_elsewhere else "")
+    text = run.outcome if brief else run.result
+    if run.at is not None:
+        age = row.now - run.at
+        text = f"just now, {text}" if age < 1 else f"{roughly(age)} ago, {text}"
+    ran_on_leader = holder is not None and run.host == holder.host
+    return f"{text} on {run.host}" if run.host and not ran_on_leader else text
 
 
-def state(row: Row) -> str:
-    """Return a row's state for display, in the dashboard's words. JSON keeps the released values."""
-    return state_label(row, row.get("observed") or row["state"])
-
-
-def leader(row: Row) -> str:
-    """Return the current or last leader as `host:pid`."""
-    expired = " (expired)" if row["state"] == "silent" else ""
-    return "{host}:{pid}".format_map(row["leader"]) + expired if row["leader"] else "-"
+def _describe_leader(row: Row) -> str:
+    if row.shards:
+        return f"{len(row.shards)} shards"
+    if row.lease.state is LeaseState.SILENT:
+        return f"{row.lease.holder} (expired)"
+    return str(row.lease.holder or "")

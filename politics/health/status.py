@@ -11,6 +11,7 @@ from politics.worker import slots
 from politics.worker.attempts import Attempts, read_attempts
 from politics.worker.cron import state as ticks
 from politics.worker.cron.schedule import YEAR_9999_MS
+from politics.worker.run_age import read_run_age
 from politics.worker.slots import Failures
 from politics.worker.triggers import cancels, read_tick_trigger, triggers_after
 
@@ -75,10 +76,10 @@ class LeaseStatus:
         next_tick_ms: the next tick, according to the last leader's schedule.
         due: when the next iteration or tick should start, including jitter.
         retry_at: when the pending retry is due.
-        failures: the consecutive failures, across leaders.
+        started: when the unfinished run started; None if there is none, or an older release runs it.
+        failures: the consecutive failures, interruptions and dropped runs, across leaders.
         attempts: the unsuccessful attempts at the current iteration or tick.
         succeeded: when the last successful run started; 0 if none is recorded.
-        dropped: whether the last tick was skipped because the store had lost the record.
         paused_since: None if the job is not paused, or an older release has paused it.
         canceled: whether an operator has asked the current or last run to stop.
         retired: whether `politics forget` has retired the job.
@@ -101,10 +102,10 @@ class LeaseStatus:
     next_tick_ms: int | None = None
     due: float | None = None
     retry_at: float | None = None
+    started: float | None = None
     failures: Failures = field(default=Failures())
     attempts: Attempts = field(default=Attempts())
     succeeded: float = 0.0
-    dropped: bool = False
     paused: bool = False
     paused_since: int | None = None
     trigger: Trigger | None = None
@@ -133,12 +134,24 @@ class LeaseStatus:
         """Whether the job is running now. A job that has no separate runs is running while it has a leader."""
         return self.leader is not None and (self.unfinished or not self.has_runs)
 
+    @property
+    def pending_retry(self) -> float | None:
+        """When the last run will be retried; None if it will not, e.g. because it was canceled."""
+        return None if self.paused or self.canceled else self.retry_at
+
+    @property
+    def next_run(self) -> float | None:
+        """When the next run or retry is due; None if that is unknown or the job is paused."""
+        due = self.pending_retry or self.due
+        return due if due and 0 < due < YEAR_9999_MS / 1000 and not self.paused else None
+
 
 def read_status(name: str, record: Record | None, written: float, now: float) -> LeaseStatus:
     """Interpret a lease's record. `written` is when it was written, or found missing, on the same clock as `now`."""
     if record is None:
         return LeaseStatus(name, written)
     pause = record.orders.get(PAUSED)
+    run_age = read_run_age(record.note)
     status = LeaseStatus(
         name,
         written,
@@ -146,6 +159,7 @@ def read_status(name: str, record: Record | None, written: float, now: float) ->
         holder=Process(record.host, record.pid) if record.state is State.HELD else None,
         fence=record.fence,
         ttl=record.ttl,
+        started=None if run_age is None else written - run_age,
         failures=slots.read_failures(record.note),
         attempts=read_attempts(record.note),
         succeeded=slots.read_success(record.note) / 1000,
@@ -204,7 +218,6 @@ def _with_tick(status: LeaseStatus, tick: ticks.Tick, record: Record) -> LeaseSt
         due=tick.due / 1000 if tick.due else None,
         retry_at=tick.attempts.retry_ms / 1000 or None,
         succeeded=succeeded,
-        dropped=tick.work == ticks.SKIPPED and tick.doubt > 0,
         trigger=Trigger(backfill) if is_triggered else None,
         canceled=cancels(record.orders.get("cancel"), tick.at),
     )
@@ -221,7 +234,7 @@ def _with_owner(status: LeaseStatus, length: int) -> LeaseStatus:
 def _without_runs(status: LeaseStatus, record: Record) -> LeaseStatus:
     """Tell a lock from a continuous job, which has metadata of its own."""
     if lock_runs := inherited_metadata(record):
-        return replace(status, kind=Kind.LOCK, succeeded=max(lock_runs.values()) / 1000)
+        return replace(status, kind=Kind.LOCK, succeeded=min(max(lock_runs.values()), slots.FAR_MS) / 1000)
     if record.note.keys() - {RESIGN_REQUESTED_KEY, SHARERS_KEY}:
         return replace(status, kind=Kind.CONTINUOUS)
     return status if record.state is State.VACANT else replace(status, kind=Kind.LOCK)

@@ -2,7 +2,7 @@
 
 import enum
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from election.durations import format_duration
 from politics.health.status import Kind, LeaseState, LeaseStatus
@@ -65,11 +65,13 @@ class Problem:
         reason: what is wrong, for programs.
         text: the same in a sentence, for people.
         since: the Unix time when it began, if the record shows that.
+        about: the group or job that has it.
     """
 
     reason: Reason
     text: str
     since: float | None = None
+    about: str = ""
 
     @property
     def level(self) -> Level:
@@ -103,6 +105,11 @@ class Context:
 def verdict(status: LeaseStatus, now: float, context: Context) -> tuple[Problem, ...]:
     """Return the problems of a lease at the Unix time `now`, most severe first. A healthy lease has none."""
     problems = [*_process_problems(context), *_record_problems(status, now, context)]
+    return worst_first(replace(problem, about=status.name) for problem in problems)
+
+
+def worst_first(problems: Iterable[Problem]) -> tuple[Problem, ...]:
+    """Sort problems by severity."""
     return tuple(sorted(problems, key=lambda problem: [*Reason].index(problem.reason)))
 
 
@@ -113,11 +120,9 @@ def worst_level(problems: Iterable[Problem]) -> Level:
 
 def is_unused(status: LeaseStatus, now: float, context: Context) -> bool:
     """Return whether a job was removed or abandoned. It then has no problems, whatever its last run left behind."""
-    if context.has_process or status.leader:
+    if context.has_process or context.required or status.leader:
         return False
-    if status.retired and not context.required:
-        return True
-    return not context.required and now - _needs_leader_since(status) >= UNUSED_AFTER_SECONDS
+    return status.retired or now - _needs_leader_since(status) >= UNUSED_AFTER_SECONDS
 
 
 def _process_problems(context: Context) -> Iterator[Problem]:
@@ -135,7 +140,13 @@ def _record_problems(status: LeaseStatus, now: float, context: Context) -> Itera
     elif context.elsewhere and not status.leader:
         yield Problem(Reason.ELSEWHERE, "Its members use a different store.")
     elif not is_unused(status, now, context):
-        found = (_leadership(status, now, context), _last_run(status), _timeliness(status, now), _pause(status))
+        found = (
+            _leadership(status, now, context),
+            _last_run(status),
+            _timeliness(status, now),
+            _dropped(status),
+            _pause(status),
+        )
         yield from filter(None, found)
 
 
@@ -172,7 +183,7 @@ def _without_record(status: LeaseStatus, now: float, context: Context) -> Proble
         return Problem(Reason.NEWBORN, text)
     if not (context.required or context.has_process or status.has_runs):
         return None
-    cause = "was restored from a backup" if status.state is LeaseState.RESTORED else "is new or was restarted"
+    cause = "was restored or has failed over" if status.state is LeaseState.RESTORED else "is new or was restarted"
     if now - status.written >= status.ttl + FIRST_ELECTION_SECONDS:
         text = f"No leader: the store {cause}, and no worker has been elected since."
         return Problem(Reason.LEADERLESS, text, status.written)
@@ -203,21 +214,24 @@ def _last_run(status: LeaseStatus) -> Problem | None:
     run = "scheduled run" if status.backfill else "run"
     if count >= FAILURES_BEFORE_YIELDING:
         return Problem(Reason.FAILING, f"The job has failed {count} times in a row{why}")
+    if status.failures.keeps_being_interrupted:
+        text = f"The job has been interrupted {status.failures.interruptions} times in a row, and may never finish."
+        return Problem(Reason.FAILED, text)
     if status.latest == ticks.RUNNING:
-        return _restarts(status)
+        return _crashes(status)
+    if count and status.kind is Kind.CONTINUOUS:
+        return Problem(Reason.FAILED, f"The job has just failed{why}")
     if count or status.latest == ticks.FAILED:
         return Problem(Reason.FAILED, f"The last {run} failed{why}")
     if status.latest == ticks.INTERRUPTED and status.canceled and not status.backfill:
         return Problem(Reason.CANCELED, "The last run was canceled by an operator.")
     if status.latest == ticks.INTERRUPTED:
         return Problem(Reason.FAILED, f"The last {run} was interrupted.")
-    if status.dropped:
-        return Problem(Reason.DROPPED, "The last tick was skipped, because the store had lost its record.")
     return None
 
 
-def _restarts(status: LeaseStatus) -> Problem | None:
-    """Return the problem with a run that keeps starting over. A single crash is an ordinary failover."""
+def _crashes(status: LeaseStatus) -> Problem | None:
+    """Return the problem with a run that keeps crashing. A single crash is an ordinary failover."""
     if status.attempts.crashes > 1:
         return Problem(Reason.FAILED, f"This run has crashed its process {status.attempts.crashes} times.")
     return None
@@ -236,6 +250,14 @@ def _timeliness(status: LeaseStatus, now: float) -> Problem | None:
 
 def _late(status: LeaseStatus, since: float) -> Problem:
     return Problem(Reason.LATE, f"The next {_unit(status)} is due, but the job has not started.", since)
+
+
+def _dropped(status: LeaseStatus) -> Problem | None:
+    count = status.failures.dropped
+    if not count:
+        return None
+    runs = f"1 {_unit(status)} was" if count == 1 else f"{count} {_unit(status)}s were"
+    return Problem(Reason.DROPPED, f"{runs} skipped because the store had lost the record, e.g. in a restart.")
 
 
 def _pause(status: LeaseStatus) -> Problem | None:

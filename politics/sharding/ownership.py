@@ -1,10 +1,9 @@
-"""Reads shard ownership from the store, for the CLI and the dashboard."""
+"""Reads shard ownership from the store, for the CLI and the dashboard. Pure."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import NamedTuple
 
-from election import BadPolicy
-from election.errors import BadRecord
+from election.errors import BadPolicy, BadRecord
 from election.record import Record, State
 from politics.sharding.balance import format_ranges, read_owner, shard_lease_name
 
@@ -13,6 +12,23 @@ RecordReader = Callable[[str], Record | None]
 
 SHARD_COUNT_PROBES = 3
 """How many records to try for the shard count, since the store may have lost the first."""
+
+
+class ShardOwner(NamedTuple):
+    """A process, its weight, and the shards that it owns as ranges such as `0-3, 7`."""
+
+    host: str
+    pid: int
+    weight: float
+    shard_count: int
+    shards: str
+
+
+class Ownership(NamedTuple):
+    """Who owns a group's shards. `free` lists the others as ranges."""
+
+    free: str
+    owners: tuple[ShardOwner, ...]
 
 
 def count_shards(read_record: RecordReader, group: str) -> int:
@@ -42,8 +58,8 @@ def read_shard_records(read_record: RecordReader, group: str) -> list[Record | N
     ]
 
 
-def describe_ownership(records: Sequence[Record | None], now: float) -> dict[str, Any]:
-    """Summarize ownership as `politics status --json` prints it. `now` is wall-clock time in seconds."""
+def describe_ownership(records: Sequence[Record | None], now: float) -> Ownership:
+    """Summarize the records of a group's shards. `now` is wall-clock time in seconds."""
     owners: dict[str, list[tuple[int, Record]]] = {}
     free = []
     for shard, record in enumerate(records):
@@ -51,21 +67,13 @@ def describe_ownership(records: Sequence[Record | None], now: float) -> dict[str
             owners.setdefault(read_owner(record).member, []).append((shard, record))
         else:
             free.append(shard)
-    rows = [
-        {
-            "host": held[0][1].host,
-            "pid": held[0][1].pid,
-            "weight": read_owner(held[0][1]).weight,
-            "count": len(held),
-            "shards": format_ranges(shard for shard, _ in held),
-        }
-        for held in owners.values()
-    ]
-    return {
-        "count": len(records),
-        "free": format_ranges(free),
-        "owners": sorted(rows, key=lambda row: (row["host"], row["pid"])),
-    }
+    return Ownership(format_ranges(free), tuple(sorted(map(_describe_owner, owners.values()))))
+
+
+def _describe_owner(held: list[tuple[int, Record]]) -> ShardOwner:
+    _, record = held[0]
+    shards = format_ranges(shard for shard, _ in held)
+    return ShardOwner(record.host, record.pid, read_owner(record).weight, len(held), shards)
 
 
 def groups_of(read_record: RecordReader, names: Iterable[str]) -> set[str]:

@@ -51,9 +51,9 @@ class Group:
             found = describe_ownership(
                 read_shard_records(partial(look, self.register), "bench"), 0.0
             )  # a dead owner counts until it is replaced
-            counts = {owner["pid"]: owner["count"] for owner in found["owners"]}
+            counts = {owner.pid: owner.shard_count for owner in found.owners}
             even = counts and max(counts.values()) - min(counts.values()) <= 1
-            if even and not found["free"] and counts.keys() == {process.pid for process in self.members}:
+            if even and not found.free and counts.keys() == {process.pid for process in self.members}:
                 return
             time.sleep(0.02)
 

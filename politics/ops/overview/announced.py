@@ -1,20 +1,12 @@
 """Rows for groups that are known only from their mDNS announcements. Pure."""
 
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
 from election.record import MAX_NAME_BYTES
-from politics.peers.peer import Peer
-
-MDNS, STORE = "mdns", "store"
-"""The values of a row's `source`."""
-
-Row = dict[str, Any]
-
-
-def is_announced(row: Row) -> bool:
-    """Return whether a row was built from announcements alone."""
-    return row.get("source") == MDNS
+from politics.health.status import LeaseState, LeaseStatus, Process
+from politics.ops.overview.row import Row
+from politics.peers.peer import Peer, distinct_stores
 
 
 def with_prefix_in_group(peer: Peer) -> Peer:
@@ -25,30 +17,23 @@ def with_prefix_in_group(peer: Peer) -> Peer:
 def from_announcements(row: Row) -> Row:
     """Rebuild a row from its members' announcements if the local store knows nothing current about the group.
 
-    The state is `led`, `split` (members use different stores), `no store` (no member can reach its store), or `running`
-    (no member announces a lease, which is normal for shards and during a handover).
+    It is normal that no member announces a lease, for shards and during a handover.
     """
-    uses_local_store = not row["elsewhere"] and row["state"] not in ("unknown", "unreachable")
-    if not row["members"] or row["state"] == "led" or uses_local_store:
+    uses_local_store = not (row.elsewhere or row.is_unknown or row.store_error)
+    if not row.members or row.lease.leader or uses_local_store:
         return row
-    members = [_without_stale_claim(member, row["members"]) for member in row["members"]]
-    leader = max((member for member in members if member["leads"]), key=lambda member: member["fence"], default=None)
-    reachable = any(member["store"] for member in members)
-    urls = [member["store_url"] for member in (*filter(None, [leader]), *members) if member["store_url"]]
-    return {
-        "group": row["group"],
-        "state": "split" if row["split"] else "led" if leader else "running" if reachable else "no store",
-        "leader": leader and {"host": leader["host"], "pid": leader["pid"]},
-        "fence": leader and leader["fence"],
-        "store": urls[0] if urls else "",
-        "split": row["split"],
-        "members": members,
-        "elsewhere": False,
-        "source": MDNS,
-    }
+    members = tuple(_without_stale_claim(member, row.members) for member in row.members)
+    leaders = sorted((member for member in members if member.leads), key=lambda member: -(member.fence or 0))
+    lease = LeaseStatus(row.group, row.now, LeaseState.OPEN)
+    if leaders:
+        leader = leaders[0]
+        lease = replace(lease, state=LeaseState.LED, holder=Process(leader.host, leader.pid), fence=leader.fence or 0)
+    url = next((member.store_url for member in (*leaders, *members) if member.store_url), "")
+    store_error = "" if leaders or distinct_stores(members) else "no member can reach its store"
+    return Row(lease, row.now, url, members=members, announced=True, store_error=store_error)
 
 
-def _without_stale_claim(member: Row, members: list[Row]) -> Row:
+def _without_stale_claim(member: Peer, members: Sequence[Peer]) -> Peer:
     """A killed leader's announcement can outlive its lease, so the highest fencing token in each store wins."""
-    newest = max(other["fence"] or 0 for other in members if other["store"] == member["store"])
-    return member if (member["fence"] or 0) == newest else {**member, "leads": False, "fence": None}
+    newest = max(other.fence or 0 for other in members if other.store == member.store)
+    return member if (member.fence or 0) == newest else replace(member, fence=None)

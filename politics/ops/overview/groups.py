@@ -3,18 +3,20 @@
 import contextlib
 import difflib
 import math
-import time
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Sequence, Set
+from dataclasses import replace
 from typing import Any
 
-from election import BadPolicy, Register, StoreUnavailable
-from election.clock import SystemClock
-from election.errors import BadRecord
-from election.record import check_name
+from election import Register, StoreUnavailable
+from election.clock import SystemClock, wall_ms
+from election.record import Record, check_name
+from politics.health.status import Kind, LeaseState, LeaseStatus
+from politics.ops.overview.reading import COORDINATOR_TIMEOUT_SECONDS, read_row
 from politics.ops.overview.recent_runs import RecentRuns
-from politics.ops.overview.row import COORDINATOR_TIMEOUT_SECONDS, describe, importance, is_old_lock
-from politics.ops.overview.schedulers import describe_member, with_processes
+from politics.ops.overview.row import Row, importance, is_old_lock
+from politics.ops.overview.schedulers import with_processes
 from politics.ops.overview.snapshot import PollCache
+from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer, SchedulerPeer, display_name, distinct_stores, union
 from politics.peers.roster import RosterReader
 from politics.sharding import ownership
@@ -45,14 +47,14 @@ clock = SystemClock()
 class GroupPoller:
     """Builds one row per group from the store and the discovered peers.
 
-    `politics status --json` prints these rows, without `INTERNAL_KEYS`.
-
     Args:
         register: The store.
         where: The store's address, safe to display.
         groups: The groups and schedulers to show; empty for all known groups.
         discovered: Returns the discovered peers.
         few: If `groups` is empty and more groups than this are known, unused leases are omitted.
+        strict: A named lock or feed needs a leader too, like any other named group.
+        asks_leaders: Query the leaders that distribute buckets or items for their progress.
     """
 
     def __init__(
@@ -62,7 +64,11 @@ class GroupPoller:
         groups: list[str],
         discovered: Callable[[], list[Peer]],
         few: float = SHOW_ALL_LIMIT,
+        *,
+        strict: bool = False,
+        asks_leaders: bool = True,
     ) -> None:
+        self._strict, self._asks_leaders = strict, asks_leaders
         self._register, self._where, self._discover, self._few = register, where, discovered, few
         self._groups = [*map(check_name, groups)]
         self.error, self.status = "", 0
@@ -79,7 +85,7 @@ class GroupPoller:
         self._listed: set[str] = set()  # the last listing, without the omitted leases
         self._list_at = 0.0  # when to list again, on `clock`
         self._count = 0  # groups found by this poll, without the omitted leases
-        self._written: dict[str, tuple[float, float]] = {}  # each leader's last write, on its clock and on ours
+        self._write_times = WriteTimes()
         self._coordinator_failed_at: dict[str, float] = {}  # when each group's coordinator last failed to respond
         self._roster = RosterReader(register)
         self._jobs: dict[str, tuple[float, list[str]]] = {}  # when each named scheduler's jobs were listed, and those
@@ -96,11 +102,12 @@ class GroupPoller:
             return f"{len(self._unused):,} unused leases are not shown. {UNUSED_LEASES_HINT}"
         return self.listing_warning
 
-    def poll(self) -> list[dict[str, Any]]:
+    def poll(self) -> list[Row]:
         """Return a row for each named group, or for every relevant group if none was named."""
         self.error, self.status, self.listing_warning = "", 0, ""
         # Take the time first. Reading thousands of records is slow, and healthy leases would otherwise look expired.
-        self.now, self._snapshot = time.time(), PollCache(self._register)
+        self.now = wall_ms() / 1000
+        self._snapshot = PollCache(self._register)
         members: dict[str, list[Peer]] = {}
         schedulers: dict[str, list[Peer]] = {}
         for peer in self._discover():
@@ -108,35 +115,46 @@ class GroupPoller:
         groups = self._named() or self._choose(members.keys())
         self._snapshot.fetch(groups)
         rows = self._with_schedulers([self._row(group, members.get(group, [])) for group in groups], schedulers)
-        if not self._groups:
+        if self._groups:
+            rows = [replace(row, required=self._is_required(row)) for row in rows]
+        else:
             rows = self._truncate(self._without_removed(rows))
         self._remember(rows)
         if self.status and not rows:
-            rows = [self._as_unreachable({"group": None})]
+            rows = [self._unreachable("")]
         return rows
 
-    def may_be_skew(self, rows: list[dict[str, Any]]) -> bool:
+    def may_be_skew(self, rows: list[Row]) -> bool:
         """Return whether a process that seems dead may only have a different clock, which later polls would show."""
-        return any(row["state"] == "silent" or ("stopped" in row and self._roster.has_silent) for row in rows)
+        has_silent_leader = any(row.lease.state is LeaseState.SILENT for row in rows)
+        return has_silent_leader or (any(row.stopped for row in rows) and self._roster.has_silent)
 
-    def with_suggestion(self, row: dict[str, Any]) -> dict[str, Any]:
-        """Add the key `similar` to the row of an unknown group whose name resembles a known one."""
-        if not self._groups or row["state"] != "unknown" or row["members"]:
+    def with_suggestion(self, row: Row) -> Row:
+        """Set `similar` in the row of an unknown group whose name resembles a known one."""
+        if not self._groups or not row.is_unknown or row.members:
             return row
         names = {display_name(peer) for peer in self._discover()}
         with contextlib.suppress(StoreUnavailable):
             names.update(name for name in self._register.names() or () if not is_failure_record(name))
-        similar = difflib.get_close_matches(row["group"], names - {row["group"]}, n=1)
-        return {**row, "similar": similar[0]} if similar else row
+        similar = difflib.get_close_matches(row.group, names - {row.group}, n=1)
+        return replace(row, similar=similar[0]) if similar else row
 
-    def with_last_success(self, row: dict[str, Any]) -> dict[str, Any]:
-        """Add the key `succeeded` to the row of a named lock, from its run history. Jobs have it in their record."""
-        if self._groups and "renewed" in row and row["slot"] is None and "tick" not in row:
+    def with_last_success(self, row: Row) -> Row:
+        """Add the last success of a named lock, from its run history. Jobs have it in their record."""
+        if self._groups and row.has_record and not row.lease.has_runs:
             with contextlib.suppress(StoreUnavailable):
-                for run in read_history(self._register, row["group"]):
+                for run in read_history(self._register, row.group):
                     if run.outcome == DONE:
-                        return {**row, "succeeded": f"{run.started:%Y-%m-%dT%H:%M:%SZ}"}
+                        return replace(row, lock_succeeded=run.started.timestamp())
         return row
+
+    def _is_required(self, row: Row) -> bool:
+        """Return whether a group needs a leader because it was named, even if it looks unused."""
+        if row.group not in self._groups:
+            # Its scheduler was named. If that is alive, an idle job may have been removed from it.
+            return row.stopped or row.lease.kind is Kind.UNKNOWN
+        may_be_free = row.lease.kind is Kind.LOCK or (row.items is not None and row.items.is_feed)
+        return self._strict or not may_be_free
 
     def _named(self) -> list[str]:
         """Return the named groups, with each scheduler replaced by its jobs."""
@@ -148,12 +166,10 @@ class GroupPoller:
                     self._jobs[name] = clock.now(), scheduler_jobs(self._register, name)
         return [group for name in self._groups for group in self._jobs.get(name, (0.0, []))[1] or [name]]
 
-    def _with_schedulers(
-        self, rows: list[dict[str, Any]], discovered: Mapping[str, list[Peer]]
-    ) -> list[dict[str, Any]]:
+    def _with_schedulers(self, rows: list[Row], discovered: Mapping[str, list[Peer]]) -> list[Row]:
         """Add each scheduler's processes to its jobs. A scheduler that uses another store gets a row of its own."""
         here = {name: peers for name, peers in discovered.items() if self._use_this_store(peers)}
-        if any("scheduler" in row for row in rows):
+        if any(row.scheduler for row in rows):
             try:
                 for peer in self._roster.read():
                     if isinstance(peer, SchedulerPeer):
@@ -161,16 +177,17 @@ class GroupPoller:
                         here[name] = union([peer], here.get(name) or discovered.get(name, ()))
             except StoreUnavailable as exc:  # missing processes would prove nothing
                 self._fail(str(exc), discovered=True)
-                rows = [self._as_unreachable(row) if "scheduler" in row else row for row in rows]
+                rows = [self._unreachable(row.group) if row.scheduler else row for row in rows]
         rows = with_processes(rows, here)
         if self._groups:
-            unknown = [row["state"] in ("unknown", "unreachable") and not row["members"] for row in rows]
-            return [
-                self._row(row["group"], discovered[row["group"]]) if is_unknown and row["group"] in discovered else row
-                for row, is_unknown in zip(rows, unknown, strict=True)
-            ]
-        others = sorted(discovered.keys() - here.keys() - {row["group"] for row in rows})[:MAX_ROWS]
-        return sorted([*rows, *(self._row(name, discovered[name]) for name in others)], key=lambda row: row["group"])
+            return [self._as_scheduler(row, discovered.get(row.group, [])) for row in rows]
+        others = sorted(discovered.keys() - here.keys() - {row.group for row in rows})[:MAX_ROWS]
+        return sorted([*rows, *(self._row(name, discovered[name]) for name in others)], key=lambda row: row.group)
+
+    def _as_scheduler(self, row: Row, processes: list[Peer]) -> Row:
+        """Show the processes of a named scheduler whose jobs were not found."""
+        has_nothing = (row.is_unknown or row.store_error) and not row.members
+        return self._row(row.group, processes) if has_nothing and processes else row
 
     def _use_this_store(self, peers: list[Peer]) -> bool:
         """Return whether any of these peers announces the identity of our store."""
@@ -178,9 +195,6 @@ class GroupPoller:
             return self._snapshot.identity(peers[0].group) in distinct_stores(peers)
         except StoreUnavailable:
             return False
-
-    def _as_unreachable(self, row: dict[str, Any]) -> dict[str, Any]:
-        return {"group": row["group"], **self._unreachable(), "split": False, "members": [], "elsewhere": False}
 
     def _choose(self, discovered: Set[str]) -> list[str]:
         """Return the sorted groups to poll: everything except leases that are known to be unused."""
@@ -192,36 +206,36 @@ class GroupPoller:
         self._count = len(listed) + len(others)
         return sorted([*listed, *sorted(others, key=lambda group: (-self._known.get(group, 0.0), group))[:MAX_ROWS]])
 
-    def _without_removed(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _without_removed(self, rows: list[Row]) -> list[Row]:
         """Leave out the old locks that `politics forget` has removed, and the groups that it has retired."""
-        gone = {row["group"] for row in rows if row["state"] == "unknown" and not row["members"]} & self._free
-        gone |= {row["group"] for row in rows if row.get("retired") and not row["members"]}
+        gone = {row.group for row in rows if row.is_unknown and not row.members} & self._free
+        gone |= {row.group for row in rows if row.lease.retired and not row.members}
         self._known = {group: seen for group, seen in self._known.items() if group not in gone}
         self._count -= len(gone)
-        return [row for row in rows if row["group"] not in gone]
+        return [row for row in rows if row.group not in gone]
 
-    def _truncate(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _truncate(self, rows: list[Row]) -> list[Row]:
         """Drop unused leases if there are many groups, then keep the `MAX_ROWS` most important rows."""
         if self._count + len(self._unused) > self._few:
-            unused = {row["group"] for row in rows if row["group"] in self._listed and not importance(row)}
+            unused = {row.group for row in rows if row.group in self._listed and not importance(row)}
             self._unused |= {name: cell.version for name in unused if (cell := self._snapshot.cells[name])}
             self._count -= len(unused)
-            rows = sorted((row for row in rows if row["group"] not in unused), key=_rank)[:MAX_ROWS]
-            rows.sort(key=lambda row: row["group"])
+            rows = sorted((row for row in rows if row.group not in unused), key=_rank)[:MAX_ROWS]
+            rows.sort(key=lambda row: row.group)
         if self._count > len(rows) and not self.error:
             self.error = f"{self._count} groups are known, but only {len(rows)} are shown. Name the groups you need"
         return rows
 
-    def _remember(self, rows: list[dict[str, Any]]) -> None:
+    def _remember(self, rows: list[Row]) -> None:
         """Remember groups that have a record: some stores cannot list them, and dead members announce nothing."""
-        unreachable = {row["group"] for row in rows if row["state"] == "unreachable"}
-        self._free = {row["group"] for row in rows if not importance(row)} | (self._free & unreachable)
+        unreachable = {row.group for row in rows if row.store_error}
+        self._free = {row.group for row in rows if not importance(row)} | (self._free & unreachable)
         for row in rows:
-            if row["state"] != "unknown" and (row["state"] != "unreachable" or row["group"] in self._known):
-                self._known[row["group"]] = self.now
+            if not row.is_unknown and (not row.store_error or row.group in self._known):
+                self._known[row.group] = self.now
         self._known = {group: seen for group, seen in self._known.items() if self.now - seen < REMEMBER_GROUP_SECONDS}
-        shown = {row["group"] for row in rows}
-        self._written = {group: times for group, times in self._written.items() if group in shown}
+        if not unreachable:
+            self._write_times.keep({lease.name for row in rows for lease in (row.lease, *row.shards)})
 
     def _list(self, discovered: Set[str]) -> set[str]:
         """Return the groups that the store lists. A lease whose record has changed no longer counts as unused."""
@@ -258,53 +272,42 @@ class GroupPoller:
             self._fail(str(exc), bool(discovered))
         return set()
 
-    def _row(self, group: str, members: list[Peer]) -> dict[str, Any]:
-        membership: dict[str, Any] = {
-            "split": len(distinct_stores(members)) > 1,
-            "members": [*map(describe_member, members)],
-        }
+    def _row(self, group: str, members: list[Peer]) -> Row:
         try:
-            row, leader_is_here = self._describe(group), False
-            identity = self._snapshot.identity(members[0].group) if members else ""
-            record = self._snapshot.look(group) if row["state"] in ("led", "silent", "open") else None
-            for peer, member in zip(members, membership["members"], strict=True):
-                if record and row["leader"] and peer.id == record.holder:
-                    member |= {"leads": True, "fence": record.fence}  # presence entries in the store omit this
-                    leader_is_here = True  # trust the record: a restarted store has a new identity
-                elif record and peer.store == identity and (peer.fence or 0) <= record.fence:
-                    member |= {"leads": False, "fence": None}  # stale announcement: it has since handed over
-            return {
-                **row,
-                **membership,
-                "elsewhere": not leader_is_here
-                and bool(distinct_stores(members))
-                and identity not in distinct_stores(members),
-            }
+            row = self._read_row(group)
+            return self._with_members(row, members) if members else row
         except StoreUnavailable as exc:
             self._fail(str(exc), bool(members))
-            return {"group": group, **self._unreachable(), **membership, "elsewhere": False}
+            return self._unreachable(group, members)
 
-    def _leader_clock(self, group: str) -> float:
-        """Estimate the leader's wall clock. The estimate corrects for skew once a renewal has been observed."""
-        with contextlib.suppress(BadRecord, BadPolicy):
-            if record := self._snapshot.look(group):
-                written = record.at_ms / 1000
-                before, since = self._written.get(group, (written, written))
-                self._written[group] = written, since if before == written else self.now
-                return written + self.now - self._written[group][1]
-        return self.now
+    def _with_members(self, row: Row, members: list[Peer]) -> Row:
+        """Add the members. Their announcements may be out of date, so the record decides which of them leads."""
+        identity = self._snapshot.identity(members[0].group)
+        has_had_leader = row.lease.state in (LeaseState.LED, LeaseState.SILENT, LeaseState.OPEN)
+        record = self._snapshot.look(row.group) if has_had_leader else None
+        holder = record.holder if record and row.lease.holder else None
 
-    def _describe(self, group: str) -> dict[str, Any]:
-        query = self.now - self._coordinator_failed_at.get(group, -math.inf) >= COORDINATOR_RETRY_SECONDS
-        row = describe(
-            self._snapshot.look,
-            group,
-            self._where,
-            self._leader_clock(group),
-            COORDINATOR_TIMEOUT_SECONDS if query else 0.0,
-        )
-        assigned = row.get("buckets") or row.get("feed")
-        if query and assigned and assigned["items"] is None and not assigned["hands"]:
+        def corrected(peer: Peer) -> Peer:
+            if peer.id == holder:
+                return replace(peer, fence=row.lease.fence)  # presence entries in the store omit this
+            has_handed_over = record and peer.store == identity and (peer.fence or 0) <= record.fence
+            return replace(peer, fence=None) if has_handed_over else peer
+
+        stores = distinct_stores(members)
+        leader_is_here = any(peer.id == holder for peer in members)  # a restarted store has a new identity
+        elsewhere = bool(stores) and identity not in stores and not leader_is_here
+        return replace(row, members=tuple(map(corrected, members)), elsewhere=elsewhere)
+
+    def _look(self, name: str) -> Record | None:
+        """Read a record, with the time of its write on our clock."""
+        record = self._snapshot.look(name)
+        return record and self._write_times.on_our_clock(name, record, self.now)
+
+    def _read_row(self, group: str) -> Row:
+        failed_at = self._coordinator_failed_at.get(group, -math.inf)
+        query = self._asks_leaders and self.now - failed_at >= COORDINATOR_RETRY_SECONDS
+        row = read_row(self._look, group, self._where, self.now, COORDINATOR_TIMEOUT_SECONDS if query else 0.0)
+        if query and row.items and row.items.total is None and not row.items.hands:
             self._coordinator_failed_at[group] = self.now
         return row
 
@@ -312,9 +315,9 @@ class GroupPoller:
         """Record a store error. The exit status stays 0 if there are discovered peers to show."""
         self.error, self.status = error, int(not discovered)
 
-    def _unreachable(self) -> dict[str, Any]:
-        return {"state": "unreachable", "leader": None, "store": self._where, "trouble": self.error}
+    def _unreachable(self, group: str, members: Sequence[Peer] = ()) -> Row:
+        return Row(LeaseStatus(group, self.now), self.now, self._where, members=tuple(members), store_error=self.error)
 
 
-def _rank(row: Mapping[str, Any]) -> tuple[int, float]:
-    return -importance(row), row.get("renewed", math.inf)
+def _rank(row: Row) -> tuple[int, float]:
+    return -importance(row), row.renewed if row.has_record else math.inf

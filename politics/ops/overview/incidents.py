@@ -1,7 +1,4 @@
-"""Tracks open incidents, and those resolved in the last hour. Pure.
-
-`politics status`, `status --check` and the dashboard share this model, so they always agree.
-"""
+"""Tracks open incidents, and those resolved in the last hour. An incident is a problem with its duration. Pure."""
 
 import bisect
 from collections import deque

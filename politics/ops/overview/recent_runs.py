@@ -2,10 +2,11 @@
 
 import contextlib
 from collections.abc import Sequence
-from typing import Any
+from dataclasses import replace
 
 from election import Register, StoreUnavailable
 from election.register import with_default_methods
+from politics.ops.overview.row import Row
 from politics.worker.history.runs import RunRecord, decode_runs, history_key
 
 
@@ -16,9 +17,9 @@ class RecentRuns:
         self._register = register
         self._known: dict[str, tuple[bytes, list[RunRecord]]] = {}
 
-    def add_to(self, rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Return the rows with the key `runs`, newest first. If a read fails, the previous runs are kept."""
-        groups = [row["group"] for row in rows if "renewed" in row]  # the others have no lease record
+    def add_to(self, rows: Sequence[Row]) -> list[Row]:
+        """Return the rows with their `runs`, newest first. If a read fails, the previous runs are kept."""
+        groups = [row.group for row in rows if row.has_record]
         self._known = {group: self._known[group] for group in groups if group in self._known}
         by_server: dict[int, list[str]] = {}
         for group in groups:
@@ -26,7 +27,7 @@ class RecentRuns:
         for names in by_server.values():
             with contextlib.suppress(StoreUnavailable):  # the next poll of the leases reports it
                 self._read(names)
-        return [row | {"runs": self._known[row["group"]][1]} if row["group"] in self._known else row for row in rows]
+        return [replace(row, runs=self._known[row.group][1]) if row.group in self._known else row for row in rows]
 
     def _read(self, groups: list[str]) -> None:
         server = with_default_methods(self._register.shard(groups[0]))

@@ -1,122 +1,201 @@
-"""Converts a group's lease record into a row (a plain dictionary), and ranks rows by importance."""
+"""`Row`: what one poll has found out about a group, and how important it is to show. Pure."""
 
-import math
 import re
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
 
-from election import BadPolicy
-from election.errors import BadRecord
-from election.locks.rules import inherited_metadata
-from election.record import Record, State, is_retired
-from politics.ops.overview.runs import describe_runs
-from politics.ops.overview.summaries import next_tick
-from politics.sharding import ownership
-from politics.sharing.connections import query_coordinator
-from politics.sharing.feeds.position import POSITION_KEY
-from politics.sharing.feeds.state import FeedState
-from politics.worker.agenda import PAUSED, TRIGGER, format_instant
-from politics.worker.cron import ticks
-from politics.worker.cron.schedule import YEAR_9999_MS
-from politics.worker.slots import Slot, read_failures, read_note
-from politics.worker.triggers import read_tick_trigger, triggers_after
+from election.record import Record, State
+from politics.health.status import Kind, LeaseState, LeaseStatus
+from politics.health.verdict import Context, Problem, Reason, is_unused, verdict, worst_first
+from politics.peers.peer import Peer, distinct_stores
+from politics.sharding.balance import format_ranges
+from politics.sharding.ownership import Ownership
+from politics.worker.history.runs import RunRecord
 
-COORDINATOR_TIMEOUT_SECONDS = 1.0
-"""How long to wait for a leader to report its bucket assignments."""
 DAY, WEEK = 86400.0, 7 * 86400.0
 """In a crowded store, an abandoned lease stays visible for a day. A group that lost its workers stays for a week, so
 that it is still there after a weekend."""
-INTERNAL_KEYS = (
-    "written",
-    "ttl",
-    "ends",
-    "due",
-    "succeeded",
-    "continuous",
-    "canceled",
-    "announces",
-    "latest",
-    "processes",
-)
-"""Row keys that `politics status --json` omits. `written` (the last write), `ends` (the end of the slot) and `due` (the
-next tick) are Unix times on the writer's clock. For `succeeded`, `continuous` and `canceled`, see `describe_runs`.
-For `announces` and `latest`, see `Tick.owner` and `Tick.latest`. A job's `processes` are printed as its `members`."""
+NO_LEADER = frozenset({Reason.STOPPED, Reason.LEADERLESS, Reason.NEWBORN})
+"""The reasons which say that a lease needs a leader and has none."""
 
 
-def describe(
-    look: ownership.RecordReader, group: str, where: str, now: float, timeout: float = COORDINATOR_TIMEOUT_SECONDS
-) -> dict[str, Any]:
-    """Return the row for one group.
+@dataclass(frozen=True, slots=True)
+class Items:
+    """The progress of a leader that distributes buckets, or the items of a feed.
 
-    Args:
-        look: Reads a lease record, like `election.look`.
-        group: The group name.
-        where: The store's address, safe to display.
-        now: The current Unix time.
-        timeout: Seconds to wait for the leader's bucket assignments; 0 skips the query.
+    Attributes:
+        total: None if the leader did not respond, or the feed has not ended.
+        hands: the items that each `host:pid` is working on.
+        dead_letters: how many of a feed's items have failed for good.
     """
-    row: dict[str, Any] = {"group": group, "state": "unknown", "leader": None, "store": where}
-    try:
-        record = look(group)
-    except (BadRecord, BadPolicy) as exc:  # the store may list keys that are not valid group names
-        return {**row, "state": "unreadable", "trouble": str(exc)}
-    if record is None:
-        records = ownership.read_shard_records(look, group)
-        written = max((record.at_ms / 1000 for record in records if record), default=now)
-        sharded = {"state": "sharded", "shards": ownership.describe_ownership(records, now), "written": written}
-        return {**row, **sharded} if records else row
-    slot, tick = read_note(record.note, 0.0, math.inf), ticks.read_note(record.note)
-    idle, left, failures = seconds_since_write(record, now), lease_left(record, now), read_failures(record.note)
-    assigned = query_coordinator(record.note, timeout if left else 0.0)
-    feed = FeedState.of(record)
-    if feed.complete is True:
-        assigned = {"items": feed.progress.mark, "done": feed.progress.mark, "hands": {}}
-    return {
-        **row,
-        "state": state_of(record, left),
-        "leader": {"host": record.host, "pid": record.pid} if record.state is State.HELD else None,
-        "fence": record.fence,
-        "slot": slot.number if slot else None,
-        "work": ("done" if slot.done else "running") if slot else tick.work if tick else None,
-        **(_describe_tick(tick, record.note.get("next")) if tick else {}),
-        **(_describe_owner(group, tick.owner) if tick else {}),
-        **_describe_trigger(record.orders.get(TRIGGER), slot, tick),
-        **({"feed": {**assigned, "aside": feed.dead_letters}} if assigned and POSITION_KEY in record.note else {}),
-        **({"buckets": assigned} if assigned and POSITION_KEY not in record.note else {}),
-        **({"trouble": feed.complete} if isinstance(feed.complete, str) else {}),
-        "failures": failures.count,
-        "error": failures.error,
-        **_describe_pause(record.orders.get(PAUSED)),
-        **({"ran": format_instant(max(runs) // 1000 * 1000)} if (runs := inherited_metadata(record).values()) else {}),
-        **describe_runs(record),
-        **({"retired": True} if is_retired(record) else {}),
-        "lease_left": round(left, 3),
-        "renewed": round(idle, 3),
-        "written": record.at_ms / 1000,
-        "ttl": record.ttl,
-        **({"ends": record.at_ms / 1000 + slot.ends} if slot else {}),
-    }
+
+    total: int | None
+    done: int
+    hands: Mapping[str, Sequence[int]]
+    is_feed: bool = False
+    dead_letters: int = 0
 
 
-def importance(row: Mapping[str, Any]) -> int:
+@dataclass(frozen=True)
+class Row:
+    """One group at one moment.
+
+    Attributes:
+        lease: the group's own lease. A sharded group has none, so it is missing. The name is empty if no group was
+            named and the store is unreachable.
+        now: the Unix time of the poll.
+        store: the store's address, safe to display.
+        shards: the leases of a sharded group.
+        feed_error: why a feed has ended early.
+        members: the group's discovered workers.
+        scheduler: the `Scheduler` that the job belongs to, and `processes` are its discovered processes.
+        stopped: whether the job's processes announce themselves, and none is left.
+        announced: whether the row was built from mDNS announcements alone.
+        similar: a known name that resembles that of an unknown group.
+        runs: the run history, newest first, if it was read.
+        lock_succeeded: the Unix time when a lock's last successful run started, according to its run history.
+        required, elsewhere, store_error, record_error: see `Context`.
+    """
+
+    lease: LeaseStatus
+    now: float
+    store: str = ""
+    shards: tuple[LeaseStatus, ...] = ()
+    ownership: Ownership | None = None
+    items: Items | None = None
+    feed_error: str = ""
+    members: tuple[Peer, ...] = ()
+    scheduler: str = ""
+    processes: tuple[Peer, ...] = ()
+    stopped: bool = False
+    announced: bool = False
+    similar: str = ""
+    runs: Sequence[RunRecord] = ()
+    lock_succeeded: float = 0.0
+    required: bool = False
+    elsewhere: bool = False
+    store_error: str = ""
+    record_error: str = ""
+
+    @property
+    def group(self) -> str:
+        """The group's name."""
+        return self.lease.name
+
+    @property
+    def has_record(self) -> bool:
+        """Whether the group's own lease record was read."""
+        return self.lease.state is not LeaseState.MISSING and not self.announced
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether the store has responded, and has nothing on this group."""
+        return not (self.has_record or self.shards or self.announced or self.store_error or self.record_error)
+
+    @property
+    def split(self) -> bool:
+        """Whether the group's processes use different stores."""
+        return len(distinct_stores(self.members or self.processes)) > 1
+
+    @property
+    def renewed(self) -> float:
+        """The seconds since the record was written."""
+        return max(0.0, self.now - self.lease.written)
+
+    @property
+    def lease_left(self) -> float:
+        """The seconds left on the lease; 0 without a leader."""
+        return self.lease.ttl - self.renewed if self.lease.leader else 0.0
+
+    @property
+    def running_for(self) -> float | None:
+        """The seconds that the current run has lasted; None if there is none, or its start is not recorded."""
+        if not self.lease.running or self.lease.started is None:
+            return None
+        return max(0.0, self.now - self.lease.started)
+
+    @property
+    def last_success(self) -> float:
+        """The Unix time when the last successful run started; 0 if that is unknown."""
+        return self.lock_succeeded or self.lease.succeeded
+
+    @property
+    def unused(self) -> bool:
+        """Whether the group was removed or abandoned."""
+        recorded = [shard for shard in self.shards if shard.state is not LeaseState.MISSING]
+        return all(is_unused(lease, self.now, self._context) for lease in recorded or [self.lease])
+
+    @cached_property
+    def problems(self) -> tuple[Problem, ...]:
+        """The verdict on the group, most severe first."""
+        if not self.shards:
+            return verdict(self.lease, self.now, self._context)
+        if self.unused:
+            return ()
+        context = replace(self._context, required=True)
+        by_shard = [verdict(shard, self.now, context) for shard in self.shards]
+        return worst_first(replace(problem, about=self.group) for problem in _merge_shards(by_shard))
+
+    @property
+    def reasons(self) -> set[Reason]:
+        """The reasons of the `problems`."""
+        return {problem.reason for problem in self.problems}
+
+    @cached_property
+    def _context(self) -> Context:
+        context = Context(
+            required=self.required,
+            store_error=self.store_error,
+            record_error=self.record_error,
+            split=self.split,
+            elsewhere=self.elsewhere,
+        )
+        # A scheduler's processes do not say which jobs they have, so they do not keep a removed job in use.
+        if self.members or (self.processes and not is_unused(self.lease, self.now, context)):
+            return replace(context, has_process=True)
+        return replace(context, has_process=False) if self.stopped else context
+
+
+def _merge_shards(by_shard: Sequence[Sequence[Problem]]) -> Iterator[Problem]:
+    """Yield one problem for each reason, which names the shards that have it."""
+    affected: dict[Reason, dict[int, Problem]] = {}
+    for number, problems in enumerate(by_shard):
+        for problem in problems:
+            reason = Reason.SHARDS if problem.reason in NO_LEADER else problem.reason
+            affected.setdefault(reason, {})[number] = problem
+    for reason, found in affected.items():
+        first, *others = found
+        if reason is Reason.SHARDS:
+            yield Problem(reason, f"Shards without an owner: {format_ranges(found)}. {found[first].text}")
+        elif reason in (Reason.SPLIT, Reason.ELSEWHERE):  # these describe the members
+            yield found[first]
+        else:
+            also = f" (also {format_ranges(others)})" if others else ""
+            yield replace(found[first], text=f"Shard {first}{also}: {found[first].text}")
+
+
+def importance(row: Row) -> int:
     """Rank a row, to decide what to show when there are too many.
 
     2: something may be wrong. 1: in use, or recently used. 0: an unused lease, such as an old lock. A row stays at 0
     until its record changes or a member is discovered.
     """
-    if row["state"] in ("led", "unknown"):
+    lease = row.lease
+    if lease.leader or row.is_unknown:
         return 1
-    if "renewed" not in row:  # sharded or unreadable
+    if not row.has_record:  # sharded, unreadable or unreachable
         return 2
-    feed = row.get("feed", {"items": 0, "done": 0})
-    if row["slot"] is not None or "tick" in row or feed["items"] != feed["done"]:  # a worker group, not a lock
-        overdue = min(row["renewed"], row["written"] + row["renewed"] - next_tick(row))
-        return 2 if row["members"] or overdue < DAY else int(overdue < WEEK)
+    has_unfinished_feed = row.items is not None and row.items.is_feed and row.items.total != row.items.done
+    if lease.has_runs or has_unfinished_feed:
+        next_tick = lease.due if lease.kind is Kind.SCHEDULE else None
+        overdue = row.now - max(lease.written, next_tick or 0.0)
+        return 2 if row.members or overdue < DAY else int(overdue < WEEK)
     # A released lease stays visible for as long as it was held: days for a service, but only a moment for a per-payment
     # lock, of which there may be thousands an hour. An abandoned lease stays for at least a day.
-    held = row["written"] - row["fence"] / 1000 if row["fence"] else 0.0  # the token approximates the election time
-    idle_limit = min(WEEK, max(held, 0.0 if row["state"] == "open" else DAY))
-    return int(bool(row["members"]) or row["paused"] or row["renewed"] < idle_limit)
+    held = lease.written - lease.fence / 1000 if lease.fence else 0.0  # the token approximates the election time
+    idle_limit = min(WEEK, max(held, 0.0 if lease.state is LeaseState.OPEN else DAY))
+    return int(bool(row.members) or lease.paused or row.renewed < idle_limit)
 
 
 # Matches a record with empty metadata, i.e. a plain lock.
@@ -137,53 +216,9 @@ def is_old_lock(data: bytes, now: float) -> bool:
     return now - at >= min(WEEK, max(DAY, at - fence))
 
 
-def state_of(record: Record, left: float) -> str:
-    """Return a row's `state`, given the seconds `left` on the lease."""
-    if record.foreign:
-        return "restored"
-    return "led" if left else "silent" if record.state is State.HELD else record.state.value
-
-
-def seconds_since_write(record: Record, now: float) -> float:
-    """Return the seconds since the last write. This compares the wall clocks of two hosts."""
-    return max(0.0, now - record.at_ms / 1000)
-
-
 def lease_left(record: Record, now: float) -> float:
     """Return the seconds left on the lease, or 0.0 without a leader. This compares the wall clocks of two hosts."""
-    return max(0.0, record.ttl - seconds_since_write(record, now)) if record.state is State.HELD else 0.0
-
-
-def _describe_pause(order: object) -> dict[str, Any]:
-    """Return the row keys for a pause. Older versions record no start time."""
-    known = type(order) is int and 0 < order < YEAR_9999_MS // 1000
-    since = {"paused_since": format_instant(order * 1000)} if known and isinstance(order, int) else {}
-    return {"paused": bool(order), **since}
-
-
-def _describe_owner(group: str, length: int) -> dict[str, Any]:
-    """Return the row keys for a `Tick.owner`."""
-    if group[:length].strip() and group[length : length + 1] == "/":
-        return {"announces": True, "scheduler": group[:length]}
-    return {"announces": True} if length == len(group) else {}
-
-
-def _describe_trigger(command: object, slot: Slot | None, tick: ticks.Tick | None) -> dict[str, Any]:
-    """Return the row key for a trigger whose run has not started."""
-    if slot and triggers_after(command, slot.number):
-        return {"trigger": {"backfill": None}}
-    name, backfill = read_tick_trigger(command)
-    if tick is None or name in ("", tick.trigger):
-        return {}
-    return {"trigger": {"backfill": None if backfill is None else format_instant(backfill)}}
-
-
-def _describe_tick(tick: ticks.Tick, following: object) -> dict[str, Any]:
-    """Return the row keys for a schedule: the last tick, and the next one as computed by the leader."""
-    usable = type(following) is int and 0 <= following < YEAR_9999_MS
-    return {
-        "tick": None if tick.work == ticks.NONE else format_instant(tick.term_tick),
-        **({} if tick.backfill is None else {"backfill": True, "latest": tick.latest_work}),
-        "next": format_instant(following) if usable and isinstance(following, int) else None,
-        **({"due": tick.due / 1000} if tick.due else {}),
-    }
+    if record.state is not State.HELD:
+        return 0.0
+    age = max(0.0, now - record.at_ms / 1000)
+    return max(0.0, record.ttl - age)

@@ -6,60 +6,58 @@ proves nothing about a process with `announce=False`. Each record therefore says
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from dataclasses import replace
 
-from politics.peers.peer import Peer, distinct_stores, normalize_hostname
-
-Row = dict[str, Any]
-
-
-def describe_member(peer: Peer) -> Row:
-    """Return a peer as an item of a row's `members` or `processes`."""
-    keys = ("host", "pid", "leads", "fence", "store", "store_url")
-    return {key: getattr(peer, key) for key in keys}
+from politics.health.status import Kind, LeaseState
+from politics.ops.overview.row import Row
+from politics.peers.peer import Peer, normalize_hostname
 
 
 def with_processes(rows: Sequence[Row], processes: Mapping[str, Sequence[Peer]]) -> list[Row]:
-    """Add `scheduler` and `processes` to the rows of jobs, and `stopped` to each schedule with no process left.
+    """Set `scheduler` and `processes` in the rows of jobs, and `stopped` for each schedule with no process left.
 
     Args:
         rows: the rows of all groups.
         processes: the live processes of each scheduler that uses this store.
     """
-    names = {row["scheduler"] for row in rows if "scheduler" in row} | processes.keys()
+    names = {row.scheduler for row in rows if row.scheduler} | processes.keys()
     rows = [_with_scheduler(row, names) for row in rows]
     jobs: dict[str, list[Row]] = {}
     for row in rows:
-        if "scheduler" in row:
-            jobs.setdefault(row["scheduler"], []).append(row)
-        elif row.get("announces") and not row["members"]:  # a live worker would hold the lease
-            _mark_stopped(row)
-    for name, its_jobs in jobs.items():
-        peers = processes.get(name, ())
-        would_be_seen = max(its_jobs, key=lambda row: row["written"]).get("announces")
-        stopped = would_be_seen and not peers and not any(row["state"] == "led" for row in its_jobs)
-        for row in its_jobs:
-            row["processes"] = [describe_member(peer) | _leadership(peer, row) for peer in peers]
-            row["split"] |= len(distinct_stores(peers)) > 1
-            if stopped:
-                _mark_stopped(row)
-    return rows
+        if row.scheduler:
+            jobs.setdefault(row.scheduler, []).append(row)
+    stopped = {name for name, its_jobs in jobs.items() if not processes.get(name) and _would_be_seen(its_jobs)}
+    return [_with_liveness(row, processes.get(row.scheduler, ()), stopped) for row in rows]
 
 
 def _with_scheduler(row: Row, names: set[str]) -> Row:
-    """Return a copy of the row. If its record names no owner, it belongs to the scheduler that its name starts with."""
-    if "tick" not in row or row.get("announces") or row["members"]:
-        return {**row}
-    name = max((name for name in names if row["group"].startswith(f"{name}/")), key=len, default=None)
-    return {**row, "scheduler": name} if name else {**row}
+    """If a record names no owner, it belongs to the scheduler that its name starts with."""
+    may_be_job = row.is_unknown or (row.has_record and row.lease.kind in (Kind.SCHEDULE, Kind.UNKNOWN))
+    if not may_be_job or row.lease.announces or row.members:
+        return row
+    name = max((name for name in names if row.group.startswith(f"{name}/")), key=len, default="")
+    return replace(row, scheduler=name)
 
 
-def _mark_stopped(row: Row) -> None:
-    if row["state"] == "open" and not row.get("retired"):
-        row["stopped"] = True
+def _would_be_seen(jobs: Sequence[Row]) -> bool:
+    """Return whether a scheduler has no process besides those that are announced."""
+    latest = max(jobs, key=lambda row: row.lease.written)
+    return latest.lease.announces and not any(row.lease.leader for row in jobs)
 
 
-def _leadership(peer: Peer, row: Row) -> Row:
-    """Return the keys that mark the process which is running this job."""
-    leader = row["state"] == "led" and (normalize_hostname(row["leader"]["host"]), row["leader"]["pid"])
-    return {"leads": True, "fence": row["fence"]} if leader == (peer.host, peer.pid) else {}
+def _with_liveness(row: Row, processes: Sequence[Peer], stopped: set[str]) -> Row:
+    has_no_worker = row.lease.announces and not row.scheduler and not row.members  # a live one would hold the lease
+    has_no_process = has_no_worker or row.scheduler in stopped
+    if has_no_process and row.lease.state is LeaseState.OPEN and not row.lease.retired:
+        return replace(row, stopped=True)
+    if not processes:
+        return row
+    return replace(row, processes=tuple(_with_fence(peer, row) for peer in processes))
+
+
+def _with_fence(peer: Peer, row: Row) -> Peer:
+    """Mark the process that is running this job as its leader."""
+    leader = row.lease.leader
+    if leader and (normalize_hostname(leader.host), leader.pid) == (peer.host, peer.pid):
+        return replace(peer, fence=row.lease.fence)
+    return peer

@@ -1,27 +1,32 @@
-"""The words that `politics status`, `politics history` and the dashboard share: state, last run and next run. Pure."""
+"""The words that `politics status`, `politics history` and the dashboard share: state, last run and times. Pure."""
 
-from collections.abc import Mapping
-from datetime import datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from election.durations import format_duration
-from politics.ops.overview.summaries import next_retry, run_outcome
+from politics.health.status import Kind, LeaseState, LeaseStatus
+from politics.health.verdict import Reason
+from politics.ops.overview.row import Row
 from politics.runtime.outcome import CANCELED
-from politics.worker.history.runs import DONE, INTERRUPTED, SKIPPED, RunRecord
+from politics.worker.cron import state as ticks
+from politics.worker.cron.schedule import to_datetime
+from politics.worker.history.runs import DONE, FAILED, INTERRUPTED, SKIPPED, RunRecord
 
-MAX_TIMESTAMP = 1e11
-"""Browsers cannot display Unix times beyond this. No real iteration ends that late."""
-STATE_LABELS = {
-    "led": "active",
-    "free": "idle",
-    "open": "idle",
-    "new": "no leader",
-    "silent": "no leader",
-    "vacant": "no leader",
-    "elsewhere": "different store",
-    "running": "online",  # known from announcements alone, which do not say whether the job runs
+PROBLEM_LABELS = {
+    Reason.STORE: "unreachable",
+    Reason.SPLIT: "split",
+    Reason.STOPPED: "no leader",
+    Reason.LEADERLESS: "no leader",
+    Reason.NEWBORN: "no leader",
+    Reason.UNREADABLE: "unreadable",
+    Reason.SHARDS: "no leader",
+    Reason.LATE: "late",
+    Reason.HANGING: "overdue",
+    Reason.OVERDUE: "overdue",
+    Reason.FAILING: "failing",
+    Reason.FAILED: "failing",
+    Reason.ELSEWHERE: "different store",
 }
-"""The JSON values that are displayed as another word."""
+"""The state that is displayed for a group's worst problem. The other problems do not say what the job is doing."""
 
 
 class LastRun(NamedTuple):
@@ -47,15 +52,37 @@ class LastRun(NamedTuple):
         return f"{self.outcome} {'in' if self.outcome == DONE else 'after'} {run_duration(self.seconds)}"
 
 
-def state_label(row: Mapping[str, Any], state: str) -> str:
-    """Return a group's state for display. `state` is that of its `GroupHistory` if it has one, else the row's."""
-    if row["state"] == "restored" or (row["state"], state) == ("unknown", "new"):
-        return str(row["state"])
-    if state == "led" and row.get("work") == "running":
-        return "running"
-    if state in ("led", "free", "open") and row.get("paused"):
+def state_label(row: Row) -> str:
+    """Return a group's state for display: its worst problem, or else what it is doing."""
+    if row.announced and row.store_error:
+        return "no store"
+    label = next((PROBLEM_LABELS[problem.reason] for problem in row.problems if problem.reason in PROBLEM_LABELS), "")
+    if label == PROBLEM_LABELS[Reason.NEWBORN] and (row.is_unknown or row.lease.state is LeaseState.RESTORED):
+        return row.lease.state.value
+    return label or _activity(row)
+
+
+def _activity(row: Row) -> str:
+    lease = row.lease
+    if row.announced:  # announcements do not say whether the job runs
+        return "active" if lease.leader else "online"
+    if row.unused and (lease.has_runs or row.shards):
+        return "not in use"
+    if row.shards:
+        return "sharded"
+    if lease.running:
+        return "running" if lease.has_runs else "active"
+    if lease.paused:
         return "paused"
-    return "idle" if state == "led" and row.get("work") else STATE_LABELS.get(state, state)
+    if lease.state is LeaseState.RESTORED:
+        return lease.state.value
+    return "handing over" if is_handing_over(row) else "idle"
+
+
+def is_handing_over(row: Row) -> bool:
+    """Return whether a group's leader has released the lease, and a successor is expected."""
+    needs_successor = row.lease.kind is Kind.INTERVAL or row.lease.unfinished
+    return row.lease.state is LeaseState.OPEN and needs_successor
 
 
 def outcome_label(run: RunRecord) -> str:
@@ -63,27 +90,36 @@ def outcome_label(run: RunRecord) -> str:
     return "canceled" if (run.outcome, run.error) == (INTERRUPTED, CANCELED) else run.outcome
 
 
-def last_run(row: Mapping[str, Any]) -> LastRun | None:
+def recorded_outcome(lease: LeaseStatus) -> str | None:
+    """Return the outcome of the run in the lease record. A failed iteration that is not retried is stored as `done`."""
+    return FAILED if lease.work == DONE and lease.failures.count else lease.work
+
+
+def last_run(row: Row) -> LastRun | None:
     """Return the last finished run, from the row's `runs`, or else from its lease record."""
-    outcome = run_outcome(row)
-    if outcome == "running" and row["state"] in ("silent", "open"):  # its process could not record it
-        return LastRun(INTERRUPTED, row["written"], row["leader"]["host"] if row["leader"] else "")
-    for run in row.get("runs", ()):
+    lease = row.lease
+    was_cut_short = lease.unfinished and lease.state in (LeaseState.SILENT, LeaseState.OPEN)
+    if was_cut_short and not (lease.state is LeaseState.OPEN and lease.attempts.errors):  # it waits for a rerun
+        return LastRun(INTERRUPTED, lease.written, lease.holder.host if lease.holder else "")
+    for run in row.runs:
         if run.outcome != SKIPPED:
             return LastRun(outcome_label(run), run.started.timestamp(), run.host, run.seconds)
-    if outcome in (None, "running", "none", SKIPPED) or row.get("paused"):
-        return LastRun(DONE, _unix_time(row["ran"])) if row.get("ran") else None
-    return LastRun(DONE if outcome == "ran" else str(outcome))
+    if lease.kind is Kind.LOCK and lease.succeeded:
+        return LastRun(DONE, lease.succeeded)
+    outcome = recorded_outcome(lease)
+    if outcome in (None, ticks.RUNNING, ticks.NONE, ticks.SKIPPED) or lease.paused:
+        return None
+    return LastRun(DONE if outcome == ticks.RAN else str(outcome))
 
 
-def next_run(row: Mapping[str, Any]) -> float | None:
-    """Return the Unix time when the next run or retry is due; None if that is unknown or the group is paused."""
-    due = next_retry(row) or row.get("due") or _unix_time(row.get("next")) or row.get("ends")
-    return due if due and due < MAX_TIMESTAMP and not row.get("paused") else None
+def iso_tick(instant_ms: int | None) -> str | None:
+    """Format a tick as ISO 8601 in UTC, with its milliseconds if it has any."""
+    return None if instant_ms is None else to_datetime(instant_ms).isoformat().replace("+00:00", "Z")
 
 
-def _unix_time(instant: str | None) -> float | None:
-    return datetime.fromisoformat(instant).timestamp() if instant else None
+def iso_time(seconds: float | None) -> str | None:
+    """Format a Unix time as ISO 8601 in UTC, in whole seconds. Return None for an unknown time, which may be 0."""
+    return iso_tick(int(seconds) * 1000) if seconds else None
 
 
 def run_duration(seconds: float) -> str:

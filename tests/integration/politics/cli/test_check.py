@@ -100,7 +100,7 @@ def test_record_shows_a_job_that_overran_its_iteration() -> None:
 
         def outlasted() -> bool:
             (row,) = rows.poll()
-            return row["state"] == "led" and row["work"] == "running" and row["ends"] < time.time() - 1
+            return row.lease.running and row.lease.due is not None and row.lease.due < time.time() - 1
 
         until(outlasted, "a renewal after the end of the slot")
         register.close()

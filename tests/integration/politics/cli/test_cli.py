@@ -18,9 +18,8 @@ import pytest
 import election
 from election import Candidate, LeasePolicy, StoreUnavailable, open_register
 from politics.cli import resign
-from politics.cli.common import out
 from politics.cli.demo.cluster import ENVIRONMENT
-from politics.cli.status import SHOW_ALL_LIMIT, GroupPoller, render_status
+from politics.cli.status import SHOW_ALL_LIMIT, GroupPoller
 from tests.integration.conftest import MakeStage
 from tests.support import commands, warm
 from tests.support.overview import leave_locks
@@ -313,47 +312,6 @@ def test_ctrl_c_interrupts_a_status_poll(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setenv("POLITICS_INTERFACES", "203.0.113.1")
     assert call("status", "--store", "memory://")[0] == 130
     assert call("status", "--watch", "--store", "memory://")[0] == 130
-
-
-LEADER = {"host": "db-replica-17.example.com", "pid": 4194304}
-LED = {
-    "group": "nightly-mail", "state": "led", "leader": LEADER, "fence": 1795516686474, "slot": 12, "work": "running",
-    "lease_left": 9.5, "renewed": 0.5, "store": "memcached://localhost:11211", "split": False, "elsewhere": False,
-    "members": [
-        {**LEADER, "leads": True, "fence": 1795516686474, "store": "memcached:" + "a" * 32},
-        {"host": "web-1", "pid": 812, "leads": False, "fence": None, "store": "memcached:" + "a" * 32},
-    ],
-}  # fmt: skip
-UNKNOWN = {**LED, "group": "mailer", "state": "unknown", "leader": None, "members": []}
-for _absent in ("fence", "slot", "work", "lease_left", "renewed"):
-    del UNKNOWN[_absent]
-
-
-def test_status_fits_80_columns() -> None:
-    with out.capture() as captured:
-        out.print(render_status([LED, UNKNOWN]))
-    assert captured.get().splitlines() == [
-        "group         state    lease  iteration  leader",
-        "nightly-mail  running  9.5 s  12         db-replica-17.example.com:4194304",
-        "  db-replica-17.example.com:4194304 leader",
-        "  web-1:812 standby",
-        "mailer        unknown  -      -          -",
-        "store: memcached://localhost:11211",
-    ]
-    assert max(map(len, captured.get().splitlines())) <= 80
-
-
-def test_status_wide_adds_fence_renewal_and_stores() -> None:
-    wide = render_status([LED], wide=True).plain.splitlines()
-    assert wide[0].split() == ["group", "state", "lease", "iteration", "fence", "renewed", "leader"]
-    assert "12         1795516686474  0.5 s ago  db-replica-17" in wide[1]
-    assert wide[2].endswith(f"1795516686474), memcached:{'a' * 32}")
-
-
-def test_status_shows_each_members_store_in_a_split() -> None:
-    split = render_status([{**LED, "split": True}]).plain.splitlines()
-    assert any(line.startswith("  SPLIT") for line in split)
-    assert f"  web-1:812 standby, memcached:{'a' * 32}" in split
 
 
 @pytest.mark.parametrize("groups", [[], ["pork"]])

@@ -59,8 +59,8 @@ class Members:
         found = describe_ownership(
             read_shard_records(partial(look, self.register), self.group), now=0.0
         )  # the wall clock does not matter: see `settle`
-        counts = {owner["pid"]: owner["count"] for owner in found["owners"]}
-        return counts if not found["free"] and counts.keys() == {process.pid for process in self.alive} else {}
+        counts = {owner.pid: owner.shard_count for owner in found.owners}
+        return counts if not found.free and counts.keys() == {process.pid for process in self.alive} else {}
 
     def settle(self) -> dict[int, int]:
         """Wait until the live members own all shards evenly, and keep them for two renewals."""

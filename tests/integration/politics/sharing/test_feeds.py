@@ -20,8 +20,9 @@ import politics.sharing.feeds.sources
 from discovery.errors import CannotTravel
 from election import BadPolicy, BadStoreURL, look, open_register
 from politics import feed, items, lines, rows
+from politics.cli.status_json import json_row
 from politics.leading import Options
-from politics.ops.overview.row import describe
+from politics.ops.overview.reading import read_row
 from tests.support.commands import politics as command
 from tests.support.processes import ROOT, Process, run, running
 from tests.support.servers.memcached import Memcached
@@ -70,7 +71,7 @@ def test_finished_feed_stays_finished(options: Options, caplog: pytest.LogCaptur
     with feed("numbers", range(3), **options) as numbers:
         numbers.wait()
     with contextlib.closing(open_register(options["store"])) as register:
-        assert describe(partial(look, register), "numbers", "", 0.0)["feed"] == {
+        assert json_row(read_row(partial(look, register), "numbers", "", 0.0))["feed"] == {
             "items": 3,
             "done": 3,
             "hands": {},
@@ -251,7 +252,7 @@ def test_unserializable_item_ends_all_loops_and_the_feed_resumes_after_a_fix(opt
         with pytest.raises(CannotTravel, match=pattern):
             things.wait()
     with contextlib.closing(open_register(options["store"])) as register:
-        row = describe(partial(look, register), "things", "", 0.0)
+        row = json_row(read_row(partial(look, register), "things", "", 0.0))
     assert (row["feed"]["done"], re.match(pattern, row["trouble"]) is not None) == (2, True)
     with feed("things", ["a", "b", "c", "d"], **options):
         assert work("things", options) == [["c", "d"]]

@@ -1,17 +1,18 @@
 """`politics status` and `history` on an 80x24 screen: nothing is truncated, and problems come first."""
 
-import time
 from typing import Any
 
 import pytest
 from rich.text import Text
 
+from election.record import State
 from politics.cli import common, history, status_view
 from politics.cli.common import aligned, wrapped
 from politics.ops.overview.timeline import History
-from tests.support.overview import NOON, idle_job, row, run
+from politics.peers.peer import Peer
+from tests.support.overview import NOON, idle_job, row, run, two_stores
 
-POD = {"host": "mailer-deployment-7d9f8b6c5d-x2kqz", "pid": 4194304}
+POD: dict[str, Any] = {"host": "mailer-deployment-7d9f8b6c5d-x2kqz", "pid": 4194304}
 
 
 class Screen(common._Console):
@@ -30,11 +31,9 @@ def screen(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def test_long_leader_name_moves_into_the_member_list() -> None:
-    members = [
-        {"host": "db", "pid": 1, "leads": False, "fence": None, "store": ""},
-        {**POD, "leads": True, "fence": 1, "store": ""},
-    ]
-    found = row("reports-of-all-customers", leader=POD, members=members, ends=time.time() + 5000)
+    name = "reports-of-all-customers"
+    members = (Peer(name, "b", "db", 1), Peer(name, "a", **POD, fence=1))
+    found = row(name, **POD, members=members, left_ms=5_000_000)(NOON)
     assert status_view.render_status([found]).plain.splitlines() == [
         "group                     state    next run",
         "reports-of-all-customers  running  in 1 h",
@@ -42,7 +41,7 @@ def test_long_leader_name_moves_into_the_member_list() -> None:
         "  db:1 standby",
         "store: memcached://a",
     ]
-    unheard = status_view.render_status([{**found, "members": []}]).plain
+    unheard = status_view.render_status([row(name, **POD, members=(), left_ms=5_000_000)(NOON)]).plain
     assert "\n  mailer-deployment-7d9f8b6c5d-x2kqz:4194304 leader\n" in unheard
 
 
@@ -51,37 +50,54 @@ def test_long_leader_name_moves_into_the_member_list() -> None:
     [
         ({}, "idle", "done in 4.0 s"),
         ({"paused": True}, "paused", "done in 4.0 s"),
-        ({"runs": [], "work": "failed"}, "idle", "failed"),
-        ({"state": "led", "leader": POD, "work": "running"}, "running", "done in 4.0 s"),
-        ({"state": "silent", "leader": POD, "work": "running", "written": 1.0e9}, "not in use", "interrupted"),
-        ({"next": "2020-01-01T00:00:00Z", "written": time.time() - 600}, "no leader", "done in 4.0 s"),
+        ({"runs": [], "work": "failed"}, "failing", "failed"),
+        ({"state": State.HELD, **POD, "work": "running"}, "running", "done in 4.0 s"),
+        ({"state": State.HELD, **POD, "work": "running", "sign": 1.0e9}, "not in use", "interrupted"),
+        ({"next": None, "sign": NOON - 600}, "no leader", "done in 4.0 s"),
     ],
 )
 def test_status_and_dashboard_use_the_same_words(more: dict[str, Any], state: str, result: str) -> None:
-    now, seen = time.time(), History()
-    job = idle_job("bill", now, runs=[run(now - 60, "skipped"), run(now - 3700)]) | more
-    seen.update([job], now)
-    line = status_view.render_status([seen.with_state(job, now)]).plain.splitlines()[1]
-    page = seen.to_json(now)["group bill"]
+    job, seen = idle_job("bill", **{"runs": [run(NOON - 60, "skipped"), run(NOON - 3700)], **more})(NOON), History()
+    seen.update([job], NOON)
+    line = status_view.render_status([job]).plain.splitlines()[1]
+    page = seen.to_json(NOON)["group bill"]
     assert (page["label"], page["last"]["result"]) == (state, result)
     assert line.startswith(f"bill   {state}  ")
     assert result.split()[0] in line
-    assert ("in 2 h" in line) == (state in ("idle", "running"))
+    assert ("in 2 h" in line) == (state in ("idle", "failing", "running"))
+
+
+@pytest.mark.parametrize(("left_ms", "state"), [(1000, "running"), (-90_000, "overdue")])
+def test_age_of_the_current_run_is_shown(left_ms: int, state: str) -> None:
+    text = status_view.render_status([row(age=175, left_ms=left_ms)(NOON + 5)]).plain
+    assert (text.splitlines()[1].split()[1], "3 min" in text) == (state, True)
+
+
+def test_wide_keeps_its_columns_aligned_and_loses_nothing() -> None:
+    found = row("reports-of-all-customers", runs=[run(NOON - 60)])(NOON + 0.5)
+    title, line, *details = status_view.render_status([found], wide=True).plain.splitlines()
+    assert line[title.index("last run") :].startswith("1 min ago")
+    assert max(map(len, (title, line, *details))) <= 80
+    assert all(fact in details[0] for fact in ("9.5 s", "0.5 s ago", str(found.lease.fence), "iteration 7"))
+    assert "memcached:a" in details[1]
+
+
+def test_split_shows_the_store_of_each_member() -> None:
+    lines = status_view.render_status([row(members=two_stores())(NOON)]).plain.splitlines()
+    assert (lines[1].split()[1], "  db:2 leader, memcached:b" in lines) == ("split", True)
 
 
 def test_jobs_with_long_names_get_one_line_each() -> None:
-    now = time.time()
-    rows = [idle_job(f"shop/reconcile_statements_{n}", now, runs=[run(now - 3000, "failed", 130.0)]) for n in range(3)]
-    lines = status_view.render_status(rows).plain.splitlines()[1:4]
-    assert all("failed on web2" in line and len(line) <= 80 for line in lines)
+    runs = [run(NOON - 3000, "failed", 130.0)]
+    rows = [idle_job(f"shop/reconcile_statements_{number}", runs=runs)(NOON) for number in range(3)]
+    lines = status_view.render_status(rows).plain.splitlines()
+    assert ["failed on web2" in line and len(line) <= 80 for line in lines if line.startswith("shop/")] == [True] * 3
 
 
 def test_stopped_scheduler_is_reported_once_for_all_its_jobs() -> None:
-    rows = [idle_job(f"shop/{number}", scheduler="shop", stopped=True, processes=[]) for number in range(30)]
-    seen = History()
-    seen.update(rows, NOON)
+    rows = [idle_job(f"shop/{number}", scheduler="shop", stopped=True)(NOON) for number in range(30)]
     for view in (status_view.render_status, status_view.render_to_fit):
-        text = view([seen.with_state(job, NOON) for job in rows], [], seen.open_incidents(NOON)).plain
+        text = view(rows, []).plain
         assert (text.count("stopped"), "idle" in text) == (1, False)
 
 
@@ -100,16 +116,14 @@ def test_history_fills_one_screen_and_keeps_errors_attempts_and_backfilled_ticks
 
 
 def test_problems_are_visible_without_scrolling() -> None:
-    rows = [row(f"group {number:02}") for number in range(40)]
-    rows[20] |= {"failures": 1, "work": "failed", "error": "ValueError: no"}
-    rows[30] = row("group 30", sign=NOON - 60)
-    seen = History()
-    seen.update(rows, NOON)
-    lines = status_view.render_to_fit(rows, [], seen.open_incidents(NOON)).plain.splitlines()
+    rows = [row(f"group {number:02}")(NOON) for number in range(40)]
+    rows[20] = row("group 20", failures=1, work="done", error="ValueError: no")(NOON)
+    rows[30] = row("group 30", sign=NOON - 60)(NOON)
+    lines = status_view.render_to_fit(rows, []).plain.splitlines()
     assert [line.split("  ")[0] for line in (lines[1], lines[3], lines[5])] == ["group 30", "group 20", "group 00"]
     assert (lines[-2].startswith("23 more"), lines[-1]) == (True, "store: memcached://a")
     assert len(lines) <= 23
-    whole = status_view.render_status(rows, incidents=seen.open_incidents(NOON)).plain
+    whole = status_view.render_status(rows).plain
     assert whole.endswith(": group 30, group 20\nstore: memcached://a")
 
 

@@ -1,58 +1,70 @@
 """The result of `politics status --check` for a single poll."""
 
 import math
-from datetime import datetime
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from politics.cli.status import render_status
+from election.record import State
+from politics.cli.status_json import json_row
+from politics.cli.status_view import render_status
+from politics.health.verdict import HUNG_AFTER_SECONDS, LATE_AFTER_SECONDS, UNUSED_AFTER_SECONDS
 from politics.ops.overview.health_check import (
-    MAX_REPORTED_INCIDENTS,
+    MAX_REPORTED_PROBLEMS,
     Status,
-    check_incidents,
+    check_problems,
     check_recent_runs,
     format_result,
     own_groups,
 )
-from politics.ops.overview.timeline import HUNG_AFTER_SECONDS, LATE_AFTER_SECONDS, UNUSED_AFTER_SECONDS, History
+from politics.ops.overview.timeline import History
+from politics.peers.peer import SchedulerPeer
 from politics.worker.slots import Failures, Slot, merge, next_turn, read_note
-from tests.support.overview import NOON, row, silent
+from tests.support.overview import HANDED_OVER, LOCK, NOON, Sample, idle_job, row, shards, silent, two_stores
 
-FREE = {"state": "open", "leader": None, "members": []}
-DEAD = {"state": "silent", "members": []}
-LOCK = {**FREE, "slot": None, "work": None}
-TICK = {"slot": None, "tick": "2027-01-15T08:00:00Z", "next": "2027-01-15T09:00:00Z"}
-NEXT = datetime.fromisoformat(TICK["next"] or "").timestamp() - NOON
+FREE = HANDED_OVER
+DEAD: dict[str, Any] = {"members": ()}
+NEXT = 9000
+"""When the next tick of an `idle_job` is due."""
+ALIVE: dict[str, Any] = {"scheduler": "shop", "processes": (SchedulerPeer("shop/", "a", "web", 1),)}
+CONTINUOUS: dict[str, Any] = {"note": {"continuous": True}, "members": ()}
 
 
-def check(*rows: Any, after: float = 1.0, named: bool = True) -> tuple[Status, str]:
-    """Check the rows `after` seconds past noon, and assert that the dashboard shows the same incidents."""
-    history = History(required=[each["group"] for each in rows] if named else ())
+def check(*samples: Sample, after: float = 1.0, named: bool = True) -> tuple[Status, str]:
+    """Check the rows `after` seconds past noon, and assert that the dashboard and the JSON show the same problems."""
+    rows, history = [replace(sample(NOON + after), required=named) for sample in samples], History()
     history.update(rows, NOON + after)
-    troubles = history.open_incidents(NOON + after)
-    assert [each["text"] for each in history.to_json(NOON + after)["wrong"]] == [each.text for each in troubles]
-    return check_incidents(troubles, rows)
+    texts = sorted(problem.text for each in rows for problem in each.problems)
+    assert sorted(each["text"] for each in history.to_json(NOON + after)["wrong"]) == texts
+    assert sorted(problem["text"] for each in rows for problem in json_row(each)["problems"]) == texts
+    return check_problems(rows)
 
 
 @pytest.mark.parametrize(
-    ("ran", "status", "text"),
+    ("ago", "status", "text"),
     [
-        ("2027-01-15T07:30:00Z", "OK", "The last successful run started at 2027-01-15T07:30:00Z."),
-        ("2027-01-15T06:30:00Z", "CRITICAL", "The last successful run started at 2027-01-15T06:30:00Z."),
+        (1800, "OK", "The last successful run started at 2027-01-15T07:30:00Z."),
+        (5400, "CRITICAL", "The last successful run started at 2027-01-15T06:30:00Z."),
         (None, "CRITICAL", "No run has succeeded."),
     ],
 )
-def test_ran_within_checks_the_last_successful_run(ran: str | None, status: str, text: str) -> None:
-    found, fine = row("report", **LOCK, **({"ran": ran} if ran else {})), row("sync", ran="2027-01-15T07:59:00Z")
-    verdict = check_recent_runs([found], 3600.0, NOON)
+def test_ran_within_checks_the_last_successful_run(ago: int | None, status: str, text: str) -> None:
+    ran = LOCK | ({"ran_ms": round(1000 * (NOON - ago))} if ago else {})
+    found, fine = row("report", **ran, state=State.OPEN)(NOON), row("sync", ok_ms=round(1000 * NOON))(NOON)
+    verdict = check_recent_runs([found], 3600.0)
     assert verdict == (Status[status], f"report: {text}")
     if status == "CRITICAL":
-        runs = row("report", **{**LOCK, "leader": {"host": "web", "pid": 1}}, **({"ran": ran} if ran else {}))
-        assert check_recent_runs([runs], 3600.0, NOON)[1] == f"report: {text} A run is in progress."
-        lost = row("lost", None, state="unknown")
-        assert check_recent_runs([fine, lost], 3600.0, NOON)[0] is Status.UNKNOWN
-        assert check_recent_runs([fine, lost, found], 3600.0, NOON) == verdict
+        assert check_recent_runs([row("report", **ran)(NOON)], 3600.0)[1] == f"report: {text} A run is in progress."
+        lost = row("lost", None)(NOON)
+        assert check_recent_runs([fine, lost], 3600.0)[0] is Status.UNKNOWN
+        assert check_recent_runs([fine, lost, found], 3600.0) == verdict
+
+
+@pytest.mark.parametrize(("failures", "status"), [(0, Status.OK), (3, Status.CRITICAL)])
+def test_ran_within_rejects_a_continuous_job_that_keeps_failing(failures: int, status: Status) -> None:
+    for sample in (row(**CONTINUOUS, failures=failures), shards("mailer", State.HELD, failures=failures)):
+        assert check_recent_runs([sample(NOON)], 3600.0)[0] is status
 
 
 @pytest.mark.parametrize(
@@ -62,37 +74,41 @@ def test_ran_within_checks_the_last_successful_run(ran: str | None, status: str,
         (row(**DEAD), 60, "CRITICAL", "mailer: No leader: web:1"),
         (row(**DEAD), UNUSED_AFTER_SECONDS + 60, "CRITICAL", "mailer: No leader: web:1"),
         (row(**FREE), 60, "CRITICAL", "mailer: No leader: the last leader has handed over"),
-        (row(**LOCK), 60, "CRITICAL", "mailer: No leader: the last leader has handed over"),
-        (row(pid=None), 1, "CRITICAL", "mailer: No leader yet. 1 on standby."),
-        (row(pid=None, members=[]), 1, "CRITICAL", "mailer: Not found"),
+        (row(**FREE | LOCK), 60, "CRITICAL", "mailer: No leader: the last leader has handed over"),
+        (row(pid=None), 1, "CRITICAL", "mailer: No leader yet"),
+        (row(pid=None, members=()), 1, "CRITICAL", "mailer: Not found"),
         (silent(), 1, "CRITICAL", "The store is unreachable: memcached at a:11211 did not answer"),
-        (row(split=True), 1, "CRITICAL", "mailer: Its members use different stores"),
+        (row(members=two_stores()), 1, "CRITICAL", "mailer: Its members use different stores"),
         (row(elsewhere=True, **FREE), 1, "CRITICAL", "mailer: Its members use a different store"),
         (row(failures=1), 1, "OK", "mailer: web:1 is the leader."),
         (row(failures=1, work="done"), 1, "WARNING", "mailer: The last run failed."),
         (row(failures=3), 1, "CRITICAL", "mailer: The job has failed 3 times in a row."),
-        (
-            row(failures=1, error="ValueError: no", work="done"),
-            1,
-            "WARNING",
-            "mailer: The last run failed: ValueError: no",
-        ),
-        (row(**FREE, **TICK, work="failed", failures=1), 1, "WARNING", "mailer: The last run failed."),
-        (row(**FREE, **TICK, work="ran"), NEXT - 1, "OK", "mailer: the next tick is due at 2027-01-15T09:00:00Z."),
-        (row(**FREE, **TICK, work="ran"), NEXT + 60, "CRITICAL", "mailer: No leader: the last leader has handed over."),
-        (row(**FREE, **TICK, work="ran", due=NOON + NEXT + 600), NEXT + 60, "OK", "mailer: the next tick is due at"),
+        (row(failures=1, error="E: no", work="done"), 1, "WARNING", "mailer: The last run failed: E: no"),
+        (row(interruptions=3), 1, "OK", "mailer: web:1 is the leader."),
+        (row(interruptions=4), 1, "WARNING", "mailer: The job has been interrupted 4 times"),
+        (idle_job("mailer", work="skipped", dropped=2), 1, "WARNING", "mailer: 2 ticks were skipped"),
+        (idle_job("mailer", work="failed", failures=1), 1, "WARNING", "mailer: The last run failed."),
+        (idle_job("mailer"), NEXT - 1, "OK", "mailer: the next tick is due at 2027-01-15T10:30:00Z."),
+        (idle_job("mailer"), NEXT + 60, "CRITICAL", "mailer: No leader: the last leader has handed over."),
+        (idle_job("mailer", due=round(NOON + NEXT + 600) * 1000), NEXT + 60, "OK", "mailer: the next tick is due at"),
+        (idle_job("mailer", **ALIVE, failures=1), NEXT + 30, "WARNING", "mailer: The last run failed."),
+        (idle_job("mailer", **ALIVE), NEXT + 90, "CRITICAL", "mailer: The next tick is due, but"),
+        (idle_job("mailer", paused=True), NEXT + 90, "WARNING", "mailer: Paused"),
+        (row(**CONTINUOUS, state=State.OPEN, failures=3), 30, "CRITICAL", "mailer: The job has failed 3 times"),
+        (row(**CONTINUOUS, state=State.OPEN, failures=3), 90, "CRITICAL", "mailer: No leader"),
+        (shards("mailer", State.HELD, State.HELD, failures=3), 1, "CRITICAL", "mailer: Shard 0 (also 1): The job has"),
         (row(paused=True), 1, "WARNING", "mailer: Paused: scheduled runs are skipped."),
-        (row(paused=True, **DEAD), 60, "CRITICAL", "mailer: No leader: web:1 stopped responding."),
-        (row(paused=True, **FREE), 60, "WARNING", "mailer: Paused: scheduled runs are skipped."),
+        (row(paused=True, **DEAD), 60, "CRITICAL", "mailer: No leader: web:1 stopped responding"),
+        (row(paused=True, **FREE), 60, "CRITICAL", "mailer: No leader"),
         (
-            row(paused=True, paused_since="2027-01-08T08:00:00Z"),
+            row(paused=int(NOON) - 7 * 86400),
             1,
             "WARNING",
             "mailer: Paused: scheduled runs are skipped. Since 2027-01-08T08:00:00Z.",
         ),
     ],
 )
-def test_named_group_needs_a_leader_and_a_healthy_job(found: Any, after: float, status: str, text: str) -> None:
+def test_named_group_needs_a_leader_and_a_healthy_job(found: Sample, after: float, status: str, text: str) -> None:
     assert check(found, after=after)[0] is Status[status]
     assert check(found, after=after)[1].startswith(text)
 
@@ -102,9 +118,10 @@ def test_late_job_escalates_from_warning_to_critical(what: str) -> None:
     """There is a grace period for clock skew, and a paused group is never late."""
 
     def at(after: float, work: str, **more: Any) -> tuple[Status, str]:
-        due, now = NOON + 60, NOON + 60 + after
-        times = {"ends": due} if what == "iteration" else {**TICK, "due": due}
-        return check(row(sign=now, work=work, **times, **more), after=60 + after)
+        tick = {"tick": round(NOON) * 1000, "next": round(NOON + 60) * 1000}
+        if what == "tick":
+            more["note"], work = tick, work.replace("done", "ran")
+        return check(row(sign=NOON + 60 + after, work=work, **more), after=60 + after)
 
     text = f"mailer: The job is still running although the next {what} is due. It may be hung."
     assert [at(after, "running")[0] for after in (-1, LATE_AFTER_SECONDS - 1)] == [Status.OK] * 2
@@ -126,13 +143,13 @@ def test_worst_incident_comes_first_and_the_list_is_truncated() -> None:
     assert text.index("c: No leader") < text.index("a: Paused")
     failing = row("a", failures=3, error="OSError: disk full", work="done")
     assert ": OSError: disk full. b: Paused: " in check(failing, row("b", paused=True))[1]
-    many = [row(f"group {number}", paused=True) for number in range(MAX_REPORTED_INCIDENTS + 3)]
+    many = [row(f"group {number}", paused=True) for number in range(MAX_REPORTED_PROBLEMS + 3)]
     assert check(*many)[1].endswith(" And 3 more.")
     assert check(row("a"), row("b")) == (Status.OK, "2 groups are healthy.")
 
 
 def test_unnamed_locks_and_abandoned_groups_need_no_leader() -> None:
-    assert check(row(**LOCK), after=60, named=False) == (Status.OK, "mailer: free.")
+    assert check(row(**FREE | LOCK), after=60, named=False) == (Status.OK, "mailer: free.")
     assert check(row(**FREE), after=UNUSED_AFTER_SECONDS + 60, named=False)[0] is Status.OK
     assert check(row(**FREE), after=60, named=False)[0] is Status.CRITICAL
     assert check()[0] is Status.UNKNOWN
@@ -140,24 +157,18 @@ def test_unnamed_locks_and_abandoned_groups_need_no_leader() -> None:
 
 def test_unnamed_groups_on_other_stores_are_skipped_unless_split() -> None:
     others = row("theirs", pid=None, elsewhere=True)
-    assert [each["group"] for each in own_groups([row(), others, row("both", split=True, elsewhere=True)])] == [
-        "mailer",
-        "both",
-    ]
+    both = row("both", members=two_stores(), elsewhere=True)
+    assert [each.group for each in own_groups([row()(NOON), others(NOON), both(NOON)])] == ["mailer", "both"]
 
 
 def test_group_name_cannot_inject_performance_data() -> None:
     assert format_result(Status.OK, "a|b=1: free.") == "OK - a/b=1: free."
 
 
-def test_status_shows_the_same_incidents() -> None:
-    history, found = History(), row(failures=4, **DEAD)
-    history.update([found], NOON + 60)
-    shown = render_status([found], incidents=history.open_incidents(NOON + 60)).plain.splitlines()
-    assert shown[2:4] == [
-        "  No leader: web:1 stopped responding. No members discovered.",
-        "  The job has failed 4 times in a row.",
-    ]
+def test_status_shows_the_same_problems() -> None:
+    found = row(failures=4, **DEAD)(NOON + 60)
+    shown = render_status([found]).plain
+    assert [problem.text in shown for problem in found.problems] == [True, True]
 
 
 def test_consecutive_failures_are_counted_across_leaders() -> None:

@@ -13,15 +13,17 @@ import pytest
 
 from election import Candidate, Register, StoreUnavailable, open_register
 from election.cell import LeaseCell
-from election.record import State
+from election.record import Record, State
 from election.register import Swap
 from politics.ops.overview import groups
 from politics.ops.overview.control import CommandRejected, send_commands
 from politics.ops.overview.groups import MAX_ROWS, SHOW_ALL_LIMIT, GroupPoller
-from politics.ops.overview.row import DAY, WEEK, describe, importance, is_old_lock
+from politics.ops.overview.reading import read_row
+from politics.ops.overview.row import DAY, WEEK, Items, importance, is_old_lock
+from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer
-from politics.worker.agenda import PAUSED, format_instant
-from tests.support.overview import NOON, leave_locks, row
+from politics.worker.agenda import PAUSED
+from tests.support.overview import NOON, Sample, idle_job, leave_locks, row
 
 _stores = (f"memory://overview{number}" for number in itertools.count(1))
 
@@ -42,9 +44,9 @@ def peers(*groups: str) -> list[Peer]:
 def test_group_stays_visible_after_its_members_disappear(register: Register) -> None:
     discovered = peers("mailer")
     rows = GroupPoller(register, "memory://", [], lambda: discovered)
-    assert [row["state"] for row in rows.poll()] == ["led"]
+    assert [row.lease.state for row in rows.poll()] == ["led"]
     discovered.clear()
-    assert [(row["group"], row["members"]) for row in rows.poll()] == [("mailer", [])]
+    assert [(row.group, row.members) for row in rows.poll()] == [("mailer", ())]
 
 
 def test_stale_leader_announcement_is_overridden_by_the_store(register: Register) -> None:
@@ -57,7 +59,7 @@ def test_stale_leader_announcement_is_overridden_by_the_store(register: Register
             Peer("pork", "apart", "c", 3, "memcached:other", fence - 1),
         ]
         (found,) = GroupPoller(register, "memory://", ["pork"], lambda: discovered).poll()
-    assert [member["leads"] for member in found["members"]] == [False, True, True]
+    assert [member.leads for member in found.members] == [False, True, True]
 
 
 def test_lock_cannot_be_paused_but_an_old_pause_can_be_cleared() -> None:
@@ -93,8 +95,20 @@ def test_leader_with_a_slow_clock_is_active_after_one_renewal() -> None:
             written = replace(record, at_ms=round(1000 * (time.time() - ago)))
             (version,) = register.swap_many([Swap("mailer", written.encode(), version)])
             if state is State.HELD:
-                found += [(row["state"], row["lease_left"]) for row in rows.poll()]
+                found += [(row.lease.state, row.lease_left) for row in rows.poll()]
     assert found == [("silent", 0.0), ("led", 10.0)]
+
+
+@pytest.mark.parametrize("skew", [-90, 0, 90])
+def test_write_time_lies_between_the_polls_that_revealed_it(skew: float) -> None:
+    times = WriteTimes()
+
+    def written(stamp: float, now: float) -> float:
+        record = Record(1, "a", 1, 10_000, State.HELD, at_ms=round(1000 * (NOON + stamp + skew)))
+        return times.on_our_clock("mailer", record, NOON + now).at_ms / 1000 - NOON
+
+    assert written(0, 3) <= 3
+    assert written(3.5, 4) == written(3.5, 200) == (4 if skew else 3.5)
 
 
 def test_hint_warns_that_unlisted_groups_may_be_missing(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -117,7 +131,7 @@ def test_flood_of_announced_groups_does_not_hide_real_ones(register: Register) -
     discovered += peers(*(f"forged {number}" for number in range(MAX_ROWS)))
     found = rows.poll()
     assert len(found) == MAX_ROWS
-    assert "mailer" in {row["group"] for row in found}
+    assert "mailer" in {row.group for row in found}
     assert rows.error.startswith("1001 groups")
 
 
@@ -130,7 +144,7 @@ def test_unreachable_store_is_queried_once_per_poll(register: Register, monkeypa
 
     monkeypatch.setattr(register, "read", read)
     rows = GroupPoller(register, "memory://", [f"group {number}" for number in range(100)], list).poll()
-    assert [(row["state"], row["trouble"]) for row in rows] == [("unreachable", "the store has gone")] * 100
+    assert [row.store_error for row in rows] == ["the store has gone"] * 100
     assert reads == ["group 0"]
 
 
@@ -145,7 +159,7 @@ def full(monkeypatch: pytest.MonkeyPatch) -> Iterator[Register]:
 
 
 def shown(rows: GroupPoller) -> list[str]:
-    return [row["group"] for row in rows.poll()]
+    return [row.group for row in rows.poll()]
 
 
 def test_old_locks_are_only_counted_unless_requested(full: Register) -> None:
@@ -166,7 +180,7 @@ def test_removed_lock_disappears_but_a_lost_leader_record_does_not() -> None:
             assert shown(rows) == ["mailer", "order"]
             cells = {name: register.read(name) for name in ("mailer", "order")}
             register.remove([(name, cell.version) for name, cell in cells.items() if cell])
-            assert [(row["group"], row["state"]) for row in rows.poll()] == [("mailer", "unknown")]
+            assert [(row.group, row.lease.state) for row in rows.poll()] == [("mailer", "unknown")]
             assert shown(rows) == ["mailer"]
 
 
@@ -197,10 +211,10 @@ def test_old_lock_shortcut_agrees_with_importance(state: State, note: dict[str, 
         for orders, held, ago in itertools.product(({}, {PAUSED: True}), (1, DAY, WEEK), (60, DAY, 2 * DAY, 3 * WEEK)):
             ended = {"fence": round(1000 * (NOON - ago - held)), "at_ms": round(1000 * (NOON - ago)), "orders": orders}
             left = replace(record, **ended)
-            found = describe(lambda _, left=left: left, "x", "memory://", NOON)  # type: ignore[misc]
+            found = read_row(lambda _, left=left: left, "x", "memory://", NOON)  # type: ignore[misc]
             if is_old_lock(left.encode(), NOON):
                 old += 1
-                assert not importance({**found, "members": []})
+                assert not importance(found)
     assert bool(old) is not bool(note)
 
 
@@ -210,7 +224,7 @@ def test_leader_changes_are_seen_between_listings(full: Register, monkeypatch: p
     with Candidate(full, "ant").campaign():
         assert "ant" in shown(rows)
     monkeypatch.setattr(full, "names", lambda: pytest.fail("it was listed again"))
-    assert "ant" not in [row["group"] for row in rows.poll() if row["state"] == "led"]
+    assert "ant" not in [row.group for row in rows.poll() if row.lease.state == "led"]
 
 
 def test_nothing_is_omitted_when_there_are_few_groups(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -234,37 +248,38 @@ def test_broken_groups_are_kept_when_rows_are_truncated(full: Register) -> None:
     assert rows.error.startswith("1002 groups")
 
 
-LOCK = {"members": [], "slot": None, "work": None, "since": NOON - 60, "sign": NOON}
+LOCK: dict[str, Any] = {"members": (), "note": {}, "since": NOON - 60}
 SERVICE = LOCK | {"since": NOON - 2 * WEEK}
 """A long-held lease with no announced members, e.g. Celery beat."""
+OPEN = State.OPEN
 
 
 @pytest.mark.parametrize(
-    ("found", "expected"),
+    ("found", "age", "expected"),
     [
-        (row(), 1),
-        (row(**LOCK), 1),
-        (row(**LOCK, state="open", renewed=59.0), 1),
-        (row(**LOCK, state="open", renewed=61.0), 0),
-        (row(**LOCK, state="open", renewed=61.0, paused=True), 1),
-        (row(**LOCK, state="silent", renewed=61.0), 1),
-        (row(**LOCK, state="silent", renewed=DAY), 0),
-        (row(**SERVICE, state="silent", renewed=WEEK - 1), 1),
-        (row(**SERVICE, state="open", renewed=WEEK - 1), 1),
-        (row(**SERVICE, state="open", renewed=WEEK), 0),
-        (row(**LOCK | {"since": 0.0}, state="vacant", renewed=DAY), 0),
-        (row(state="open", slot=None, renewed=DAY), 1),
-        (row(state="open", members=[], renewed=61.0), 2),
-        (row(state="silent", renewed=WEEK), 2),
-        (row(state="silent", members=[], renewed=DAY), 1),
-        (row(state="silent", members=[], renewed=WEEK), 0),
-        (row(state="open", members=[], renewed=3 * WEEK, next=format_instant(round(1000 * (NOON + 4 * WEEK)))), 2),
-        (row(state="open", members=[], renewed=3 * WEEK, next=format_instant(round(1000 * (NOON + 2 * WEEK)))), 0),
-        (row(**LOCK, state="open", renewed=61.0, feed={"items": None, "done": 2, "hands": {}}), 2),
-        (row(**LOCK, state="open", renewed=61.0, feed={"items": 3, "done": 3, "hands": {}}), 0),
-        (row(pid=None), 1),
-        (row(pid=None, state="unreadable"), 2),
+        (row(), 1, 1),
+        (row(**LOCK), 1, 1),
+        (row(**LOCK, state=OPEN), 59, 1),
+        (row(**LOCK, state=OPEN), 61, 0),
+        (row(**LOCK, state=OPEN, paused=True), 61, 1),
+        (row(**LOCK), 61, 1),
+        (row(**LOCK), DAY, 0),
+        (row(**SERVICE), WEEK - 1, 1),
+        (row(**SERVICE, state=OPEN), WEEK - 1, 1),
+        (row(**SERVICE, state=OPEN), WEEK, 0),
+        (row(**LOCK | {"since": 0.0}, state=State.VACANT), DAY, 0),
+        (row(state=OPEN, note={}), DAY, 1),
+        (row(state=OPEN, members=()), 61, 2),
+        (row(), WEEK, 2),
+        (row(members=()), DAY, 1),
+        (row(members=()), WEEK, 0),
+        (idle_job("bill", next=round(1000 * (NOON + 4 * WEEK))), 3 * WEEK, 2),
+        (idle_job("bill", next=round(1000 * (NOON + 2 * WEEK))), 3 * WEEK, 0),
+        (row(**LOCK, state=OPEN, items=Items(None, 2, {}, is_feed=True)), 61, 2),
+        (row(**LOCK, state=OPEN, items=Items(3, 3, {}, is_feed=True)), 61, 0),
+        (row(pid=None), 1, 1),
+        (row(pid=None, record_error="the cell holds pork"), 1, 2),
     ],
 )
-def test_importance_of_a_row(found: Any, expected: int) -> None:
-    assert importance(found) == expected
+def test_importance_of_a_row(found: Sample, age: float, expected: int) -> None:
+    assert importance(found(NOON + age)) == expected

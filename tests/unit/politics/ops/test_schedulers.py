@@ -12,8 +12,7 @@ from election.record import Record, State
 from election.register import Cell
 from election.stores.memory import MemoryRegister
 from politics.ops.overview.groups import GroupPoller
-from politics.ops.overview.health_check import Status, check_incidents
-from politics.ops.overview.timeline import History
+from politics.ops.overview.health_check import Status, check_problems
 from politics.peers.peer import SchedulerPeer, parse
 from politics.worker.cron.state import INTERRUPTED, RAN, Tick
 
@@ -33,14 +32,12 @@ def announce(store: MemoryRegister, scheduler: str) -> BoardWriter:
     return writer
 
 
-def verdict(poller: GroupPoller, name: str = "shop") -> Status:
-    rows, history = poller.poll(), History(required=[name])
-    history.update(rows, poller.now)
-    return check_incidents(history.open_incidents(poller.now), rows)[0]
+def verdict(poller: GroupPoller) -> Status:
+    return check_problems(poller.poll())[0]
 
 
 def check(store: MemoryRegister, name: str = "shop") -> Status:
-    return verdict(GroupPoller(store, "memory://", [name], list), name)
+    return verdict(GroupPoller(store, "memory://", [name], list))
 
 
 def test_announcement_names_no_group() -> None:
@@ -70,7 +67,7 @@ def test_other_schedulers_do_not_count() -> None:
     write_job(store, "shop/eu/bill", "shop/eu")
     announce(store, "shop")
     elsewhere = SchedulerPeer("shop/eu/", "b", "web2", 8, "another store")
-    assert verdict(GroupPoller(store, "memory://", ["shop/eu"], lambda: [elsewhere]), "shop/eu") is Status.CRITICAL
+    assert verdict(GroupPoller(store, "memory://", ["shop/eu"], lambda: [elsewhere])) is Status.CRITICAL
 
 
 def test_a_process_with_a_wrong_clock_is_alive_after_its_next_heartbeat() -> None:
@@ -93,7 +90,7 @@ def test_unreadable_announcements_are_an_outage() -> None:
     store = Failing()
     write_job(store, "shop/bill", "shop")
     (row,) = GroupPoller(store, "memory://", ["shop"], list).poll()
-    assert (row["state"], "stopped" in row) == ("unreachable", False)
+    assert (row.reasons, row.stopped) == ({"store"}, False)
 
 
 def test_a_backfill_does_not_hide_an_interrupted_tick() -> None:

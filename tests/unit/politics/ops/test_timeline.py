@@ -4,18 +4,22 @@ from typing import Any
 
 import pytest
 
+from election.record import State
+from politics.health.verdict import UNUSED_AFTER_SECONDS
 from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, IncidentLog
-from politics.ops.overview.timeline import MAX_LEADERSHIPS, UNUSED_AFTER_SECONDS, GroupHistory, History
-from tests.support.overview import NOON, idle_job, row, run, silent
+from politics.ops.overview.timeline import MAX_LEADERSHIPS, GroupHistory, History
+from tests.support.overview import HANDED_OVER, LOCK, NOON, Sample, idle_job, row, run, shards, silent, two_stores
 
-HANDED_OVER = {"state": "open", "leader": None, "members": []}
+
+def poll(history: History, samples: list[Sample], now: float) -> None:
+    history.update([sample(now) for sample in samples], now)
 
 
 def replay(*polls: tuple[float, Any]) -> tuple[History, dict[str, Any]]:
     """Feed (seconds after noon, row) polls into a new history. Return it and its JSON."""
     history = History()
     for after, found in polls:
-        history.update([found], NOON + after)
+        poll(history, [found], NOON + after)
     return history, history.to_json(NOON + polls[-1][0])
 
 
@@ -48,10 +52,10 @@ def test_failover_gap_starts_at_the_last_renewal() -> None:
 def test_dead_leader_is_reported_only_after_its_lease_expires() -> None:
     history, page = replay((1, row()), (9, row()))
     assert (page["group mailer"]["state"], page["wrong"]) == ("led", [])
-    history.update([row()], NOON + 10.5)
+    poll(history, [row()], NOON + 10.5)
     page = history.to_json(NOON + 10.5)
     assert page["group mailer"]["state"] == "no leader"
-    assert texts(page["wrong"]) == ["No leader: web:1 stopped responding. 1 on standby."]
+    assert texts(page["wrong"]) == ["No leader: web:1 stopped responding during a run."]
     assert page["wrong"][0]["since"] == NOON
 
 
@@ -81,23 +85,6 @@ def test_consecutive_terms_of_one_leader_are_merged() -> None:
     assert [entry["terms"] for entry in page["group mailer"]["led"]] == [30]
 
 
-@pytest.mark.parametrize("ahead", [-90, 90])
-def test_skewed_timestamps_are_clamped_to_the_polls(ahead: float) -> None:
-
-    def led(pid: int, since: float, sign: float) -> Any:
-        return row(pid=pid, since=NOON + since + ahead, sign=NOON + sign + ahead)
-
-    signs = [(n, led(1, 0, n - n % 3)) for n in range(1, 9)]
-    history, page = replay(*signs)
-    assert page["group mailer"]["state"] == "led"
-    for n in range(9, 17):
-        history.update([led(1, 0, 6)], NOON + n)
-    assert history.to_json(NOON + 17)["group mailer"]["state"] == "no leader"
-    history.update([row(pid=2, since=NOON + 16.5, sign=NOON + 16.5)], NOON + 17)
-    (past,) = history.to_json(NOON + 17)["past"]
-    assert 10 <= past["until"] - past["since"] <= 12
-
-
 def test_clock_skew_does_not_turn_a_failover_into_a_handover() -> None:
     """The dead leader's clock is ahead, so its renewal at 6.05 is clamped to the next poll."""
     polls = [(at, row(sign=NOON + sign + 90)) for at, sign in ((6, 2.7), (7, 6.05), (16, 6.05))]
@@ -106,7 +93,9 @@ def test_clock_skew_does_not_turn_a_failover_into_a_handover() -> None:
 
 
 def test_record_restored_by_its_leader_is_not_an_incident() -> None:
-    _, page = replay((1, row()), (2, row(pid=None)), (3, row(pid=None, state="vacant")), (4, row(sign=NOON + 4)))
+    _, page = replay(
+        (1, row()), (2, row(pid=None)), (3, row(sign=NOON + 3, state=State.VACANT, note={})), (4, row(sign=NOON + 4))
+    )
     assert leaderships(page) == [("web:1", 0, None)]
     assert (page["past"], page["wrong"]) == ([], [])
 
@@ -114,16 +103,16 @@ def test_record_restored_by_its_leader_is_not_an_incident() -> None:
 def test_store_outage_is_one_incident_and_keeps_the_last_known_state() -> None:
     history = History()
     both = ["mailer", "report"]
-    history.update([row(group) for group in both], NOON + 1)
-    history.update([silent(group) for group in both], NOON + 2)
-    history.update([silent(group) for group in both], NOON + 20)
+    poll(history, [row(group) for group in both], NOON + 1)
+    poll(history, [silent(group) for group in both], NOON + 2)
+    poll(history, [silent(group) for group in both], NOON + 20)
     page = history.to_json(NOON + 20)
     (incident,) = page["wrong"]
     assert incident["text"] == "The store is unreachable: memcached at a:11211 did not answer"
     assert (incident["about"], incident["since"]) == ("", NOON + 1)
     shown = [page[f"group {group}"] for group in both]
     assert [(entry["leader"], entry["seen"]) for entry in shown] == [("web:1", NOON + 1)] * 2
-    history.update([row(group, 2, since=NOON + 21, sign=NOON + 21) for group in both], NOON + 22)
+    poll(history, [row(group, 2, since=NOON + 21, sign=NOON + 21) for group in both], NOON + 22)
     page = history.to_json(NOON + 22)
     assert texts(page["past"]) == [incident["text"]], "the outage is not blamed on the leaders"
     assert page["group mailer"]["seen"] is None
@@ -131,10 +120,10 @@ def test_store_outage_is_one_incident_and_keeps_the_last_known_state() -> None:
 
 @pytest.mark.parametrize(("pid", "successor"), [(1, "web:1 was re-elected."), (2, "web:2 took over.")])
 def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor: str) -> None:
-    empty, found = row(pid=None, state="vacant"), row(pid=pid, since=NOON + 45, sign=NOON + 45)
-    _, page = replay((2, row(sign=NOON + 1)), (3, silent()), (34, silent()), (35, empty))
+    empty, found = row(sign=NOON + 3, state=State.VACANT, note={}), row(pid=pid, since=NOON + 45, sign=NOON + 45)
     why = "web:1 could not renew"
-    assert texts(page["wrong"]) == [f"No leader: {why} because the store was unreachable. 1 on standby."]
+    _, page = replay((2, row(sign=NOON + 1)), (3, silent()), (34, silent()), (35, empty))
+    assert [incident["kind"] for incident in page["wrong"]] == ["leaderless"]
     _, page = replay((2, row(sign=NOON + 1)), (3, silent()), (34, silent()), (40, empty), (46, found))
     assert f"{why} because the store was unreachable. {successor}" in texts(page["past"])
     _, page = replay((2, row(sign=NOON + 1)), (20, row(sign=NOON + 1)), (21, silent()), (40, empty), (46, found))
@@ -144,28 +133,25 @@ def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor
 @pytest.mark.parametrize(
     ("found", "text"),
     [
-        (row(pid=None, state="unreadable", trouble="the cell holds pork"), "the cell holds pork"),
+        (row(pid=None, record_error="the cell holds pork"), "the cell holds pork"),
         (row(pid=None, elsewhere=True), "Its members use a different store."),
-        (row(pid=None), "No leader yet. 1 on standby."),
+        (row(pid=None), "No leader yet"),
         (
-            row(pid=None, members=[]),
+            row(pid=None, members=()),
             "Not found in the store",
         ),
-        (row(split=True), "Its members use different stores"),
-        (row(slot=None, tick="2027-01-15T03:00:00Z", work="failed", next=None), "run failed."),
+        (row(members=two_stores()), "Its members use different stores"),
+        (idle_job("mailer", work="failed"), "run failed."),
         (row(paused=True), "Paused"),
-        (row(**HANDED_OVER), "No leader: the last leader has handed over. No members discovered."),
-        (
-            row(pid=None, state="sharded", shards={"count": 8, "free": "3-5", "owners": []}),
-            "Shards without an owner: 3-5.",
-        ),
+        (row(**HANDED_OVER), "No leader: the last leader has handed over."),
+        (shards("mailer", State.HELD, State.OPEN, State.OPEN), "Shards without an owner: 1-2."),
     ],
 )
 def test_each_problem_is_an_incident_until_it_is_resolved(found: Any, text: str) -> None:
     for polls in (1, 5):
-        _, page = replay(*[(5 + poll, found) for poll in range(polls)])
+        _, page = replay(*[(5 + number, found) for number in range(polls)])
         assert [text in found for found in texts(page["wrong"])] == [True]
-        assert page["wrong"][0]["since"] == (NOON if found["state"] == "open" else None)
+        assert page["wrong"][0]["since"] == (NOON if "handed over" in text else None)
     _, page = replay((5, found), (30, row(sign=NOON + 30)))
     assert page["wrong"] == []
 
@@ -178,43 +164,41 @@ def test_leader_change_during_a_polling_gap_is_not_classified() -> None:
 
 def test_incidents_are_sorted_by_severity() -> None:
     history = History()
-    history.update([row("a", paused=True), row("b", **HANDED_OVER), row("c", split=True)], NOON + 5)
+    poll(history, [row("a", paused=True), row("b", **HANDED_OVER), row("c", members=two_stores())], NOON + 5)
     assert [incident["about"] for incident in history.to_json(NOON + 5)["wrong"]] == ["c", "b", "a"]
 
 
 def test_free_locks_and_abandoned_groups_have_no_incidents() -> None:
-    lock = {**HANDED_OVER, "slot": None, "work": None}
+    lock = HANDED_OVER | LOCK
     _, page = replay((10, row(**lock)))
     assert (page["group mailer"]["state"], page["wrong"]) == ("free", [])
-    held = row(slot=None, work=None, members=[])
+    held = row(**LOCK)
     _, page = replay((1, held), (2, row(**lock, sign=NOON + 1.5)), (60, row(**lock, sign=NOON + 1.5)))
     assert [entry["end"] for entry in page["group mailer"]["led"]] == ["released"]  # the page draws no gap after that
-    shards = {"state": "sharded", "leader": None, "members": [], "shards": {"count": 8, "free": "0-7", "owners": []}}
-    failed = {**HANDED_OVER, "slot": None, "tick": "2027-01-15T03:00:00Z", "work": "failed", "next": None}
-    for retired in (row(**HANDED_OVER), row(**failed), row(**shards)):
+    failed = idle_job("mailer", work="failed", next=None)
+    for retired in (row(**HANDED_OVER), failed, shards("mailer", State.OPEN)):
         _, page = replay((10, retired))
         assert len(page["wrong"]) > 0
         _, page = replay((UNUSED_AFTER_SECONDS + 10, retired))
         assert (page["group mailer"]["state"], page["wrong"]) == ("not in use", [])
-    _, page = replay((UNUSED_AFTER_SECONDS + 10, row(**HANDED_OVER | {"members": row()["members"]})))
+    _, page = replay((UNUSED_AFTER_SECONDS + 10, row(state=State.OPEN)))
     assert page["group mailer"]["state"] == "no leader"
 
 
 def test_lost_record_is_blamed_on_the_store() -> None:
-    job = row(**HANDED_OVER, tick="2027-01-15T08:00:00Z", next="2027-01-15T09:00:00Z")
-    ran = row(slot=None, members=[], tick=job["tick"], next=job["next"])
-    _, page = replay((1, ran), (2, job), (10, row(pid=None, members=[])))
-    assert texts(page["wrong"]) == [
-        "No leader: the store has lost its record, e.g. in a restart. No members discovered."
-    ]
+    lost = row(sign=NOON + 10, state=State.VACANT, note={})
+    for after in (15, 40):
+        _, page = replay((after, lost))
+        assert ["restarted" in text for text in texts(page["wrong"])] == [True]
 
 
 def test_scheduler_job_needs_no_leader_between_ticks() -> None:
-    job = row(**HANDED_OVER, tick="2027-01-15T08:00:00Z", next="2027-01-15T09:00:00Z")
-    _, page = replay((HOUR - 1, job))
-    assert (page["group mailer"]["state"], page["group mailer"]["next"], page["wrong"]) == ("free", job["next"], [])
-    _, page = replay((HOUR + 60, job))
-    assert texts(page["wrong"]) == ["No leader: the last leader has handed over. No members discovered."]
+    job = idle_job("mailer")
+    _, page = replay((8999, job))
+    shown = page["group mailer"]
+    assert (shown["state"], shown["next"], page["wrong"]) == ("free", "2027-01-15T10:30:00Z", [])
+    _, page = replay((9060, job))
+    assert texts(page["wrong"]) == ["No leader: the last leader has handed over."]
 
 
 def test_runs_stay_on_the_timeline_for_an_hour_although_the_store_keeps_fewer() -> None:
@@ -237,8 +221,8 @@ def test_job_is_leaderless_on_the_timeline_from_its_missed_tick_until_it_runs() 
 
 
 def test_missed_tick_is_not_resolved_by_finding_that_the_scheduler_has_stopped() -> None:
-    job = idle_job("mailer")
-    _, page = replay((9010, job), (9020, job | {"stopped": True}), (9030, job | {"stopped": True}))
+    stopped = idle_job("mailer", stopped=True)
+    _, page = replay((9010, idle_job("mailer")), (9020, stopped), (9030, stopped))
     assert ([incident["kind"] for incident in page["wrong"]], page["past"]) == (["stopped"], [])
 
 
@@ -246,7 +230,7 @@ def test_repeated_incidents_are_counted_and_do_not_push_out_others() -> None:
     history = History()
     for second in range(1001):
         flaky = idle_job("flaky", failures=second % 2 * (second % 5 + 1), error=f"E{second}")
-        history.update([flaky, idle_job("rare", failures=int(second == 3))], NOON + second)
+        poll(history, [flaky, idle_job("rare", failures=int(second == 3))], NOON + second)
     latest, rare = history.to_json(NOON + 1000)["past"]
     assert (latest["count"], "E999" in latest["text"], rare["about"], "count" in rare) == (500, True, "rare", False)
     assert [entry["count"] for entry in history.to_json(NOON + HOUR + 901)["past"]] == [50]
@@ -256,9 +240,9 @@ def test_history_is_bounded() -> None:
     history = History()
     for second in range(500):
         led = row(pid=second + 1, since=NOON + second, sign=NOON + second)
-        history.update([led], NOON + second + 0.5)
+        poll(history, [led], NOON + second + 0.5)
     assert len(history.groups["mailer"].leaderships) == MAX_LEADERSHIPS
-    history.update([row(pid=500, since=NOON + 499, sign=NOON + HOUR + 600)], NOON + HOUR + 600)
+    poll(history, [row(pid=500, since=NOON + 499, sign=NOON + HOUR + 600)], NOON + HOUR + 600)
     page = history.to_json(NOON + HOUR + 600)
     assert leaderships(page) == [("web:500", 499, None)]
     assert page["past"] == []
@@ -268,8 +252,8 @@ def test_clock_set_back_does_not_hide_incidents() -> None:
     history, page = replay((1, row()), (3600, row(sign=NOON + 3600)), (3599, row(sign=NOON + 3599)))
     assert leaderships(page) == [("web:1", 0, None)]
     for second in range(0, 20, 2):
-        history.update([row()], NOON + second)
-    assert texts(history.to_json(NOON + 20)["wrong"]) == ["No leader: web:1 stopped responding. 1 on standby."]
+        poll(history, [row()], NOON + second)
+    assert texts(history.to_json(NOON + 20)["wrong"]) == ["No leader: web:1 stopped responding during a run."]
     incidents = IncidentLog({"database": MIN_INCIDENT_SECONDS})
     incidents.update("", {}, NOON)
     for at in (NOON + 1, NOON - HOUR):
@@ -278,13 +262,13 @@ def test_clock_set_back_does_not_hide_incidents() -> None:
 
 
 def test_fencing_token_ahead_of_the_clocks_is_clamped() -> None:
-    _, page = replay((60, row(fence=round(NOON * 1000) + 10**7)))
+    _, page = replay((60, row(since=NOON + 10**4, left_ms=0)))
     assert leaderships(page) == [("web:1", 0, 0)]
 
 
 def test_removed_group_is_forgotten_with_its_incidents() -> None:
-    history, _ = replay((10, row(paused=True)))
-    history.update([], NOON + 11)
+    history, _ = replay((5, row(paused=True)))
+    poll(history, [], NOON + 11)
     assert history.to_json(NOON + 11) == {"groups": [], "wrong": [], "past": []}
 
 

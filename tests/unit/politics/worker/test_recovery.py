@@ -11,9 +11,8 @@ from election.rules import View
 from election.testing import FakeClock
 from politics import Scheduler, TokenWorker
 from politics.ops.overview.control import send_commands
-from politics.ops.overview.health_check import Status, check_incidents, check_recent_runs
-from politics.ops.overview.row import describe
-from politics.ops.overview.timeline import History
+from politics.ops.overview.health_check import Status, check_problems, check_recent_runs
+from politics.ops.overview.reading import read_row
 from politics.worker.agenda import SlotAgenda, tick_ms
 from politics.worker.cron.agenda import TickAgenda
 from politics.worker.cron.schedule import Every
@@ -26,13 +25,11 @@ HOUR_MS = 3_600_000
 
 def row_of(note, state=State.HELD, written=NOON_MS):
     record = Record(written, "other", 1, 10_000, state, at_ms=written, note=note)
-    return describe(lambda _name: record, "job", "", NOON) | {"members": [], "split": False, "elsewhere": False}
+    return read_row(lambda _name: record, "job", "", NOON)
 
 
 def status_of(note):
-    history, rows = History(), [row_of(note)]
-    history.update(rows, NOON)
-    return check_incidents(history.open_incidents(NOON), rows)[0]
+    return check_problems([row_of(note)])[0]
 
 
 def take_over(note, state=State.HELD, holder="other"):
@@ -112,9 +109,9 @@ def test_last_success_survives_failures_and_handovers(two_workers, fake_clock, f
         worker.broken = True
     fake_clock.advance(45)
     record, now = look(fake_store.link(), "mailer"), fake_clock.date.timestamp()
-    rows = [describe(lambda _name: record, "mailer", "", now) | {"members": []}]
-    assert rows[0]["failures"] == 2
-    assert [check_recent_runs(rows, now - started + margin, now)[0] for margin in (5, -5)] == [
+    rows = [read_row(lambda _name: record, "mailer", "", now)]
+    assert rows[0].lease.failures.count == 2
+    assert [check_recent_runs(rows, now - started + margin)[0] for margin in (5, -5)] == [
         Status.OK,
         Status.CRITICAL,
     ]
@@ -135,7 +132,7 @@ def test_last_success_survives_failures_and_handovers(two_workers, fake_clock, f
 )
 def test_ran_within_two_hours(note, age_hours, status):
     rows = [row_of(note, written=NOON_MS - age_hours * HOUR_MS)]
-    assert check_recent_runs(rows, 7200.0, NOON)[0].name == status
+    assert check_recent_runs(rows, 7200.0)[0].name == status
 
 
 def test_pause_survives_a_store_restart_and_can_be_resumed_meanwhile(two_workers, fake_clock, fake_store):
