@@ -51,6 +51,7 @@ MOVED_MODULES = {
     "politics.leading.standing": "politics.leading.leader_loop",
     "politics.leading.started": "politics.leading.while_leading",
     "politics.neighbours": "politics.name_clash",
+    "politics.ops.overview.runs": "politics.health.status",
     "politics.overview": "politics.ops.overview",
     "politics.overview.groups": "politics.ops.overview.groups",
     "politics.overview.history": "politics.ops.overview.timeline",

@@ -14,6 +14,7 @@ class Row {
     this.name = name;
     this.state = make("span", "state");
     this.pending = make("small", "pending");
+    this.age = make("small");
     this.incident = make("small", "incident");
     this.leader = make("span", "who");
     this.since = make("small");
@@ -31,7 +32,7 @@ class Row {
       "summary",
       "",
       make("span", "name", make("b", "", name)),
-      make("span", "status", this.state, this.pending),
+      make("span", "status", this.state, this.age, this.pending),
       make("span", "last", this.result, this.started),
       make("span", "next", this.wait, this.due),
       make("span", "leader", this.leader, this.since),
@@ -48,7 +49,6 @@ class Row {
     this.canAct = canAct;
     this.element.classList.toggle("old", group.seen !== null);
     write(this.state, group.label);
-    write(this.pending, describePending(group));
     write(this.leader, describePlace(group));
     write(this.result, group.last?.result ?? (group.scheduled && group.tick === null ? "no run yet" : ""));
     draw(this.timeline, group, now);
@@ -59,9 +59,12 @@ class Row {
   /** Update the relative times and the run history. */
   tick(now) {
     if (this.element.open) this.runs.refresh();
-    const { since, seen, leader, last, due } = this.group;
+    const { since, seen, leader, last, due, started } = this.group;
+    const age = started === null || seen !== null ? "" : `for ${roughly(now - started)}`;
+    write(this.pending, describePending(this.group));
+    write(this.age, age);
     write(this.since, seen !== null ? `as of ${time(seen)}` : leader ? `leader since ${time(since)}` : "");
-    write(this.started, last?.at ? `${roughly(now - last.at)} ago, ${time(last.at)}` : "");
+    write(this.started, last?.at ? `${describeAge(now - last.at)}, ${time(last.at)}` : "");
     write(this.wait, due === null ? "" : describeWait(due - now));
     write(this.due, due === null ? "" : time(due));
   }
@@ -102,6 +105,10 @@ function describePending({ trigger, canceled, work }) {
   return trigger ? `${trigger.backfill ? "backfill" : "trigger"} pending` : "";
 }
 
+function describeAge(seconds) {
+  return seconds < 1 ? "just now" : `${roughly(seconds)} ago`;
+}
+
 function describeWait(seconds) {
   return seconds >= 1 ? `in ${roughly(seconds)}` : seconds > -1 ? "now" : `${roughly(-seconds)} late`;
 }
@@ -118,7 +125,7 @@ function showSchedulers() {
     }
   }
   const items = [...schedulers].flatMap(([name, processes]) => {
-    const lines = [...processes].map(([who, jobs]) => `${who} ${jobs.length ? `runs ${jobs.join(", ")}` : "standby"}`);
+    const lines = [...processes].map(([who, jobs]) => `${who} ${jobs.length ? `runs ${jobs.join(", ")}` : "idle"}`);
     return (lines.length ? lines : ["all its processes have stopped"]).map((line) => [name, line]);
   });
   document.getElementById("schedulers").hidden = !items.length;

@@ -3,9 +3,9 @@
 import { make, moment, span, time } from "./text.js";
 import { shape } from "./timeline.js";
 
-const MAX_RUNS = 100;
 const REFRESH_MS = 2000;
 const CHART_HEIGHT = 40;
+const MAX_BAR_WIDTH = 0.03; // as a fraction of the chart
 const MIN_BAR_HEIGHT = 2; // so that skips and instant runs stay visible
 
 export class RunHistory {
@@ -13,17 +13,20 @@ export class RunHistory {
     this.name = name;
     this.caption = make("p");
     this.chart = shape("svg", "durations", {
-      viewBox: `0 0 ${MAX_RUNS} ${CHART_HEIGHT}`,
+      viewBox: `0 0 1 ${CHART_HEIGHT}`,
       preserveAspectRatio: "none",
       role: "img",
     });
+    this.durationAxis = make("p", "duration-axis");
+    this.timeAxis = make("p", "time-axis");
+    const figure = make("div", "chart", this.durationAxis, this.chart, this.timeAxis);
     this.rows = make("tbody");
     const titles = ["started", "outcome", "duration", "host", "", "attempt", "error"];
     const head = make("thead", "", make("tr", "", ...titles.map((title) => make("th", "", title))));
     this.unitTitle = head.querySelector("th:empty");
     const table = make("div", "wide", make("table", "", head, this.rows));
     table.tabIndex = 0; // it scrolls
-    this.element = make("div", "runs", this.caption, this.chart, table);
+    this.element = make("div", "runs", this.caption, figure, table);
     this.element.hidden = true;
     this.loadAt = 0;
   }
@@ -51,7 +54,10 @@ export class RunHistory {
     const counts = outcomes.map((outcome) => `${runs.filter((run) => run.outcome === outcome).length} ${outcome}`);
     this.caption.textContent = `Run history: ${counts.join(", ")}. Longest: ${duration(longest)}.`;
     this.chart.setAttribute("aria-label", `Durations of the last ${runs.length} runs, newest on the right`);
-    this.chart.replaceChildren(...runs.map((run, age) => bar(run, age, longest)));
+    this.chart.replaceChildren(...runs.map((run, age) => bar(run, age, runs.length, longest)));
+    this.durationAxis.replaceChildren(make("span", "", duration(longest)), make("span", "", "0"));
+    const ends = runs.length > 1 ? [runs.at(-1), runs[0]] : runs;
+    this.timeAxis.replaceChildren(...ends.map((run) => make("span", "", time(run.started))));
     this.rows.replaceChildren(...runs.map(row));
   }
 }
@@ -65,9 +71,12 @@ function duration(seconds) {
   return seconds < 1 ? `${Math.round(seconds * 1000)} ms` : span(seconds);
 }
 
-function bar(run, age, longest) {
+/** Return the bar of one of `count` runs. They are spread evenly, from the oldest to the newest. */
+function bar(run, age, count, longest) {
+  const width = Math.min(MAX_BAR_WIDTH, 0.8 / count);
+  const x = count > 1 ? (1 - width) * (1 - age / (count - 1)) : 0;
   const height = Math.max(MIN_BAR_HEIGHT, (CHART_HEIGHT * run.seconds) / longest);
-  const element = shape("rect", run.outcome, { x: MAX_RUNS - 1 - age, y: CHART_HEIGHT - height, width: 0.8, height });
+  const element = shape("rect", run.outcome, { x, y: CHART_HEIGHT - height, width, height });
   const tooltip = shape("title", "", {});
   tooltip.textContent = `${time(run.started)}: ${run.outcome}, ${duration(run.seconds)}`;
   element.append(tooltip);

@@ -11,6 +11,13 @@ const HIDDEN_REFRESH_SECONDS = 30; // update interval of a background tab
 const HIDDEN_STALE_SECONDS = 150; // generous, because browsers throttle background tabs
 const VISIBLE_INCIDENTS = 5; // older incidents are collapsed
 const VISIBLE_NAMES = 12; // further groups with the same incident are counted
+const HEADLINES = [
+  // The kinds of incident, most severe first, and what to say about one group or several.
+  [["split"], "may have two leaders", "may have two leaders"],
+  [["stopped", "leaderless"], "has no leader", "have no leader"],
+  [["failing", "failed"], "is failing", "are failing"],
+  [["hanging", "overdue"], "may be hung", "may be hung"],
+];
 
 let parts = {};
 let polledAt = {};
@@ -59,7 +66,7 @@ function render() {
   const open = all("wrong").sort((a, b) => a.minor - b.minor);
   const past = mergeIdentical(all("past").sort((a, b) => b.until - a.until));
   const alarming = open.filter((entry) => !entry.minor);
-  headline(alarming);
+  headline(open, alarming);
   highlight(new Map(alarming.filter((entry) => !entry.queue).reverse().map(({ about, text }) => [about, text])));
   query("#now").hidden = !open.length;
   fill(query("#now ul"), mergeIdentical(open), incidentItem);
@@ -79,31 +86,44 @@ function render() {
 
 const zone = () => Intl.DateTimeFormat().resolvedOptions().timeZone;
 
-function headline(open) {
-  alarms = open.length;
+function headline(open, alarming) {
+  alarms = alarming.length;
   document.body.classList.toggle("bad", alarms > 0);
   if (parts["store groups"]) write(query("#headline"), summary(parts["store groups"], open));
 }
 
-/** Return the headline: the most severe problem in one sentence. */
+/** Return the headline: the most severe problem, and how many others there are. */
 function summary(groups, open) {
-  const silent = open.find((entry) => !entry.about);
-  if (silent) return silent.text.replace(/:.*/s, ".");
-  const split = open.filter((entry) => entry.kind === "split");
-  if (split.length === 1) return `${split[0].about} may have two leaders.`;
-  if (split.length) return `${split.length} groups may have two leaders.`;
-  const without = groups.filter((name) => parts[`store group ${name}`].state === "no leader");
-  if (without.length === 1) return `${without[0]} has no leader.`;
-  const [scheduler, ...others] = new Set(without.map((name) => parts[`store group ${name}`].scheduler));
-  const stopped = without.every((name) => parts[`store group ${name}`].stopped);
-  if (scheduler && stopped && !others.length) return `All processes of ${scheduler} have stopped.`;
-  if (without.length) return `${without.length} groups have no leader.`;
-  if (open.length === 1) return "1 issue needs attention.";
-  if (open.length) return `${open.length} issues need attention.`;
   const unhealthy = (parts["network services"] ?? []).filter((service) => service.unhealthy);
-  if (unhealthy.length === 1) return `A provider of ${unhealthy[0].url} is unhealthy.`;
-  if (unhealthy.length) return `${unhealthy.length} service providers are unhealthy.`;
-  return groups.length ? "Nothing needs your attention." : "No groups found.";
+  const total = open.length + unhealthy.length;
+  if (!total) return groups.length ? "Nothing needs your attention." : "No groups found.";
+  const [text, covered] = worst(open, unhealthy);
+  const others = total - covered;
+  if (!others) return text;
+  const problems = others === 1 ? "problem needs" : "problems need";
+  return covered ? `${text} ${others} more ${problems} attention.` : `${others} ${problems} attention.`;
+}
+
+/** Return a sentence about the most severe problems, and how many problems it covers. */
+function worst(open, unhealthy) {
+  const outage = open.find((entry) => !entry.about);
+  if (outage) return [outage.text.replace(/:.*/s, "."), 1];
+  for (const [kinds, one, several] of HEADLINES) {
+    const found = open.filter((entry) => kinds.includes(entry.kind));
+    const sentence = found.length === 1 ? `${found[0].about} ${one}.` : `${found.length} groups ${several}.`;
+    if (found.length) return [stoppedScheduler(found) || sentence, found.length];
+  }
+  if (unhealthy.length === 1) return [`A provider of ${unhealthy[0].url} is unhealthy.`, 1];
+  if (unhealthy.length) return [`${unhealthy.length} service providers are unhealthy.`, unhealthy.length];
+  if (open.length === 1 && open[0].kind === "paused") return [`${open[0].about} is paused.`, 1];
+  return ["", 0];
+}
+
+/** Return the sentence for incidents that all say that one scheduler has stopped; otherwise "". */
+function stoppedScheduler(incidents) {
+  if (incidents.some((entry) => entry.kind !== "stopped")) return "";
+  const [scheduler, ...others] = new Set(incidents.map(({ about }) => parts[`store group ${about}`].scheduler));
+  return scheduler && !others.length ? `All processes of ${scheduler} have stopped.` : "";
 }
 
 /** Merge identical incidents, e.g. when every group uses a different store than the dashboard. */

@@ -23,9 +23,10 @@ from politics.ops.dashboard.app import Dashboard
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.server import serving
 from politics.ops.overview.timeline import INCIDENT_KINDS, History
+from politics.peers.peer import Peer
 from tests.integration.conftest import MakeStage
 from tests.support import commands
-from tests.support.overview import idle_job, row, run
+from tests.support.overview import HANDED_OVER, Sample, idle_job, row, run, two_stores
 from tests.support.processes import Process, free_port, running
 from tests.support.programs.token_worker import now
 from tests.support.servers.memcached import Memcached
@@ -100,11 +101,11 @@ def dashboard(*arguments: object, **environment: str) -> Iterator[tuple[Process,
 
 
 @contextlib.contextmanager
-def serve_rows(*rows: Any, port: int = 0, **jobs: Any) -> Iterator[str]:
+def serve_rows(*rows: Sample, port: int = 0, **jobs: Any) -> Iterator[str]:
     """Serve a dashboard that displays these rows and job data, and yield its URL."""
     history, parts = History(), PageParts()
     parts.publish("jobs", jobs, time.time() - 120)
-    history.update(rows, time.time())
+    history.update([sample(time.time()) for sample in rows], time.time())
     parts.publish("store", {**history.to_json(time.time()), "where": "memory://", "hints": []}, time.time() + 3600)
     with serving(Dashboard(parts, Actions(MemoryRegister()), TOKEN), "127.0.0.1", port) as found:
         yield f"http://127.0.0.1:{found}/"
@@ -178,6 +179,7 @@ def test_run_history_comes_from_the_store_and_updates(old_store: str, visit: Vis
         expect(group.locator(".durations rect.done")).to_have_count(1)
         assert commands.politics(*lock, "false").status == 1
         expect(group.locator(".durations rect.failed")).to_have_count(1)
+        expect(group.locator(".duration-axis span, .time-axis span")).to_have_count(4)
         expect(group.locator(".runs tbody tr")).to_have_text([re.compile("failed.*exit status 1"), re.compile("done")])
 
 
@@ -379,7 +381,7 @@ def test_groups_can_be_filtered_and_opened_with_the_keyboard(visit: Visit) -> No
 
 def test_page_fits_a_phone_in_light_and_dark_mode(visit: Visit) -> None:
     host = {"host": "db-replica-17.example.com", "pid": 4194304}
-    led = row("nightly/" + "mail" * 18, leader=host, since=time.time(), sign=time.time(), split=True)
+    led = row("nightly/" + "mail" * 18, leader=host, since=time.time(), sign=time.time(), members=two_stores())
     with serve_rows(led, row("b", paused=True)) as url:
         page = visit(url, size=NARROW)
         for line in page.locator("summary:visible").all():
@@ -395,11 +397,11 @@ def test_page_fits_a_phone_in_light_and_dark_mode(visit: Visit) -> None:
 def test_untrusted_names_are_never_rendered_as_markup(visit: Visit) -> None:
     evil = '<img src="http://203.0.113.1/" onerror="document.title=1"><script>document.title=2</script>'[:80]
     at = time.time()
-    member = {"host": evil, "pid": 1, "leads": True, "fence": 1, "store": evil}
+    members = (Peer(evil, "a", evil, 1, evil, 1), Peer(evil, "b", evil, 2, "memcached:b"))
     rows = [
-        row(evil, leader={"host": evil, "pid": 1}, members=[member], since=at, sign=at, split=True),
-        row("__proto__", None, state="unreadable", trouble=evil),
-        row("constructor", since=at, sign=at, slot=None, tick=evil, work="failed", runs=[run(at, host=evil)]),
+        row(evil, host=evil, members=members, since=at, sign=at),
+        row("__proto__", None, record_error=evil),
+        idle_job("constructor", at, work="failed", failures=1, error=evil, runs=[run(at, host=evil)]),
     ]
     with serve_rows(*rows) as url:
         page = visit(url)
@@ -426,19 +428,23 @@ def test_active_group_with_an_incident_is_highlighted(visit: Visit, monkeypatch:
     monkeypatch.setitem(INCIDENT_KINDS, "split", 0.0)
     at = time.time()
     led = {"since": at, "sign": at}
-    with serve_rows(row("a", **led), row("sync", **led, failures=7), row("mailer", **led, split=True)) as url:
+    with serve_rows(
+        row("a", **led, age=130), row("sync", **led, failures=7), row("mailer", **led, members=two_stores())
+    ) as url:
         page = visit(url)
-        expect(page.locator("#headline")).to_have_text("mailer may have two leaders.")
+        expect(page.locator("#headline")).to_have_text("mailer may have two leaders. 1 more problem needs attention.")
         expect(page.locator("details.group.bad b")).to_have_text(["mailer", "sync"])
         expect(group_of(page, "sync").locator(".incident")).to_contain_text("7 times")
+        expect(group_of(page, "sync").locator(".state")).to_have_text("failing")
         expect(group_of(page, "a").locator(".state")).to_have_text("running")
+        expect(group_of(page, "a").locator(".status")).to_contain_text("2 min")
         expect(group_of(page, "a").locator(".incident")).to_be_empty()
 
 
 def test_job_shows_its_last_run_next_run_and_host_and_only_a_dead_group_is_red(visit: Visit) -> None:
     at = time.time()
     runs = [run(at - 5 * age, seconds=0.01) for age in range(1, 50)]
-    dead = row("dead", since=at - 900, sign=at - 60, state="open", leader=None, members=[], work="done")
+    dead = row("dead", since=at - 900, sign=at - 60, **HANDED_OVER, work="done")
     with serve_rows(idle_job("shop/bill", at, runs=runs), dead) as url:
         page = visit(url)
         job = group_of(page, "shop/bill")
