@@ -15,7 +15,7 @@ import typer
 from election import BadPolicy, BadStoreURL, ElectionError
 from election.clock import SystemClock
 from politics.cli.common import printable
-from politics.health.status import Kind
+from politics.health.status import JobKind
 from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status, check_problems, check_recent_runs, format_result, own_groups
 from politics.ops.overview.row import Row
@@ -109,6 +109,6 @@ def _poll_until_settled(rows: GroupPoller, groups: list[str]) -> tuple[Status, s
 def _cron_hint(rows: list[Row]) -> str:
     """Return the advice for a named cron lock, which is free between its runs."""
     for row in rows:
-        if row.required and row.lease.kind is Kind.LOCK and row.lease.succeeded and not row.lease.leader:
+        if row.required and row.lease.kind is JobKind.LOCK and row.lease.succeeded and not row.lease.leader:
             return f" If {row.group} is a cron job, add --ran-within 26h."
     return ""

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from politics.health.status import Kind, LeaseStatus
-from politics.ops.overview.row import Items, Row
+from politics.health.status import JobKind, LeaseStatus
+from politics.ops.overview.row import ItemCounts, Row
 from politics.ops.overview.wording import iso_tick, iso_time
 from politics.peers.peer import Peer
 from politics.sharding.ownership import Ownership
@@ -73,7 +73,7 @@ def _record(row: Row) -> Json:
         "backfill": lease.backfill,
         "trigger": lease.trigger and {"backfill": iso_tick(lease.trigger.backfill)},
         "paused_since": iso_time(lease.paused_since),
-        "ran": iso_time(lease.succeeded) if lease.kind is Kind.LOCK else None,
+        "ran": iso_time(lease.succeeded) if lease.kind is JobKind.LOCK else None,
         "retired": lease.retired,
     }
     return {
@@ -93,7 +93,7 @@ def _record(row: Row) -> Json:
 
 
 def _ticks(lease: LeaseStatus) -> Json:
-    if lease.kind is not Kind.SCHEDULE:
+    if lease.kind is not JobKind.SCHEDULE:
         return {}
     return {"tick": iso_tick(lease.tick_ms), "next": iso_tick(lease.next_tick_ms)}
 
@@ -106,7 +106,7 @@ def _shards(ownership: Ownership, count: int) -> Json:
     return {"count": count, "free": ownership.free, "owners": owners}
 
 
-def _items(items: Items) -> Json:
+def _items(items: ItemCounts) -> Json:
     progress = {"items": items.total, "done": items.done, "hands": items.hands}
     if items.is_feed:
         return {"feed": {**progress, "aside": items.dead_letters}}

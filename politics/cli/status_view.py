@@ -9,7 +9,7 @@ from rich.text import Text
 from election.durations import format_duration
 from politics.cli.common import CONTINUATION_INDENT, aligned, fits, out, screen_lines, styled, wrapped
 from politics.health.status import LeaseState
-from politics.health.verdict import Level, Problem, Reason, worst_first, worst_level
+from politics.health.verdict import Problem, Reason, Severity, worst_first, worst_level
 from politics.ops.overview.row import Row
 from politics.ops.overview.summaries import detail_lines, process_lines
 from politics.ops.overview.wording import iso_time, last_run, roughly, state_label
@@ -21,7 +21,7 @@ TITLES = ("group", "state", "lease", "iteration", "fence", "renewed", "source", 
 """The columns. Those with host names come last, because they may be long."""
 LEASE_TITLES = ("lease", "iteration", "fence", "renewed")
 """With `--wide`, these columns move to a line below the group if the table does not fit."""
-COLOURS = {Level.OK: "green", Level.WARNING: "yellow", Level.CRITICAL: "red"}
+COLOURS = {Severity.OK: "green", Severity.WARNING: "yellow", Severity.CRITICAL: "red"}
 
 
 def render_status(rows: list[Row], notes: Sequence[str] = (), *, wide: bool = False) -> Text:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from election.clock import wall_ms
 from politics.health.status import LeaseStatus, read_status
-from politics.health.verdict import Context, Problem, verdict
+from politics.health.verdict import Evidence, Problem, verdict
 from politics.runtime.daemon import Daemon, run_of
 
 
@@ -24,10 +24,10 @@ def local_report(worker: Daemon, lease: str) -> Report | None:
         return None
     now = wall_ms() / 1000
     status = read_status(lease, seen.record, now - seen.age, now)
-    context = Context(
+    evidence = Evidence(
         has_process=True,
         store_error="the last poll failed" if seen.store_down else "",
         record_error=seen.record_error,
         stuck=seen.stuck,
     )
-    return Report(status, verdict(status, now, context))
+    return Report(status, verdict(status, now, evidence))

@@ -16,7 +16,7 @@ from politics.worker.slots import Failures
 from politics.worker.triggers import cancels, read_tick_trigger, triggers_after
 
 
-class Kind(enum.StrEnum):
+class JobKind(enum.StrEnum):
     """What uses a lease. It decides when the lease needs a leader."""
 
     INTERVAL = "interval"
@@ -90,7 +90,7 @@ class LeaseStatus:
     name: str
     written: float
     state: LeaseState = LeaseState.MISSING
-    kind: Kind = Kind.UNKNOWN
+    kind: JobKind = JobKind.UNKNOWN
     holder: Process | None = None
     fence: int = 0
     ttl: float = 0.0
@@ -122,7 +122,7 @@ class LeaseStatus:
     @property
     def has_runs(self) -> bool:
         """Whether the job runs in iterations or ticks."""
-        return self.kind in (Kind.INTERVAL, Kind.SCHEDULE)
+        return self.kind in (JobKind.INTERVAL, JobKind.SCHEDULE)
 
     @property
     def unfinished(self) -> bool:
@@ -189,7 +189,7 @@ def _with_slot(status: LeaseStatus, slot: slots.Slot, record: Record) -> LeaseSt
     is_triggered = triggers_after(record.orders.get("trigger"), slot.number)
     return replace(
         status,
-        kind=Kind.INTERVAL,
+        kind=JobKind.INTERVAL,
         work=slots.DONE if slot.done else slots.RUNNING,
         latest=ticks.RAN if slot.done else ticks.RUNNING,
         iteration=slot.number,
@@ -209,7 +209,7 @@ def _with_tick(status: LeaseStatus, tick: ticks.Tick, record: Record) -> LeaseSt
     is_triggered = trigger_id not in ("", tick.trigger)
     return replace(
         status,
-        kind=Kind.SCHEDULE,
+        kind=JobKind.SCHEDULE,
         work=tick.work,
         latest=tick.latest_work,
         tick_ms=None if tick.work == ticks.NONE else tick.term_tick,
@@ -234,7 +234,7 @@ def _with_owner(status: LeaseStatus, length: int) -> LeaseStatus:
 def _without_runs(status: LeaseStatus, record: Record) -> LeaseStatus:
     """Tell a lock from a continuous job, which has metadata of its own."""
     if lock_runs := inherited_metadata(record):
-        return replace(status, kind=Kind.LOCK, succeeded=min(max(lock_runs.values()), slots.FAR_MS) / 1000)
+        return replace(status, kind=JobKind.LOCK, succeeded=min(max(lock_runs.values()), slots.FAR_MS) / 1000)
     if record.note.keys() - {RESIGN_REQUESTED_KEY, SHARERS_KEY}:
-        return replace(status, kind=Kind.CONTINUOUS)
-    return status if record.state is State.VACANT else replace(status, kind=Kind.LOCK)
+        return replace(status, kind=JobKind.CONTINUOUS)
+    return status if record.state is State.VACANT else replace(status, kind=JobKind.LOCK)

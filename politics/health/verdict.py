@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
 from election.durations import format_duration
-from politics.health.status import Kind, LeaseState, LeaseStatus
+from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.worker.cron import state as ticks
 from politics.worker.yielding import FAILURES_BEFORE_YIELDING, MAX_RETRY_PAUSE_SECONDS
 
@@ -21,7 +21,7 @@ UNUSED_AFTER_SECONDS = 24 * 3600.0
 """A job that nobody asks about is considered unused after this long without a leader or a process."""
 
 
-class Level(enum.IntEnum):
+class Severity(enum.IntEnum):
     """How bad a problem is. The values are the exit codes of `politics status --check`."""
 
     OK = 0
@@ -51,10 +51,10 @@ class Reason(enum.StrEnum):
     PAUSED = "paused"
 
     @property
-    def level(self) -> Level:
+    def level(self) -> Severity:
         """A problem is critical if the job is not working or may be running twice, and otherwise a warning."""
         warnings = (Reason.FAILED, Reason.OVERDUE, Reason.DROPPED, Reason.CANCELED, Reason.PAUSED)
-        return Level.WARNING if self in warnings else Level.CRITICAL
+        return Severity.WARNING if self in warnings else Severity.CRITICAL
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,13 +74,13 @@ class Problem:
     about: str = ""
 
     @property
-    def level(self) -> Level:
-        """`Level.WARNING` or `Level.CRITICAL`."""
+    def level(self) -> Severity:
+        """`Severity.WARNING` or `Severity.CRITICAL`."""
         return self.reason.level
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
+class Evidence:
     """What an observer knows about a lease besides its record.
 
     Attributes:
@@ -102,9 +102,9 @@ class Context:
     elsewhere: bool = False
 
 
-def verdict(status: LeaseStatus, now: float, context: Context) -> tuple[Problem, ...]:
+def verdict(status: LeaseStatus, now: float, evidence: Evidence) -> tuple[Problem, ...]:
     """Return the problems of a lease at the Unix time `now`, most severe first. A healthy lease has none."""
-    problems = [*_process_problems(context), *_record_problems(status, now, context)]
+    problems = [*_process_problems(evidence), *_record_problems(status, now, evidence)]
     return worst_first(replace(problem, about=status.name) for problem in problems)
 
 
@@ -113,35 +113,35 @@ def worst_first(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     return tuple(sorted(problems, key=lambda problem: [*Reason].index(problem.reason)))
 
 
-def worst_level(problems: Iterable[Problem]) -> Level:
-    """Return the level of the worst problem, or `Level.OK` if there is none."""
-    return max((problem.level for problem in problems), default=Level.OK)
+def worst_level(problems: Iterable[Problem]) -> Severity:
+    """Return the level of the worst problem, or `Severity.OK` if there is none."""
+    return max((problem.level for problem in problems), default=Severity.OK)
 
 
-def is_unused(status: LeaseStatus, now: float, context: Context) -> bool:
+def is_unused(status: LeaseStatus, now: float, evidence: Evidence) -> bool:
     """Return whether a job was removed or abandoned. It then has no problems, whatever its last run left behind."""
-    if context.has_process or context.required or status.leader:
+    if evidence.has_process or evidence.required or status.leader:
         return False
     return status.retired or now - _needs_leader_since(status) >= UNUSED_AFTER_SECONDS
 
 
-def _process_problems(context: Context) -> Iterator[Problem]:
-    if context.split:
+def _process_problems(evidence: Evidence) -> Iterator[Problem]:
+    if evidence.split:
         yield Problem(Reason.SPLIT, "Its members use different stores, so there may be several leaders (split brain).")
-    if context.stuck:
+    if evidence.stuck:
         yield Problem(Reason.STUCK, "This process is blocked by a job that it has abandoned. Restart it.")
 
 
-def _record_problems(status: LeaseStatus, now: float, context: Context) -> Iterator[Problem]:
-    if context.store_error:
-        yield Problem(Reason.STORE, f"The store is unreachable: {context.store_error}")
-    elif context.record_error:
-        yield Problem(Reason.UNREADABLE, context.record_error)
-    elif context.elsewhere and not status.leader:
+def _record_problems(status: LeaseStatus, now: float, evidence: Evidence) -> Iterator[Problem]:
+    if evidence.store_error:
+        yield Problem(Reason.STORE, f"The store is unreachable: {evidence.store_error}")
+    elif evidence.record_error:
+        yield Problem(Reason.UNREADABLE, evidence.record_error)
+    elif evidence.elsewhere and not status.leader:
         yield Problem(Reason.ELSEWHERE, "Its members use a different store.")
-    elif not is_unused(status, now, context):
+    elif not is_unused(status, now, evidence):
         found = (
-            _leadership(status, now, context),
+            _leadership(status, now, evidence),
             _last_run(status),
             _timeliness(status, now),
             _dropped(status),
@@ -152,7 +152,7 @@ def _record_problems(status: LeaseStatus, now: float, context: Context) -> Itera
 
 def _waits_for_tick(status: LeaseStatus) -> bool:
     """Return whether the lease is free by design: a `Scheduler` holds none between a job's ticks."""
-    return status.kind is Kind.SCHEDULE and status.state is LeaseState.OPEN and not status.unfinished
+    return status.kind is JobKind.SCHEDULE and status.state is LeaseState.OPEN and not status.unfinished
 
 
 def _needs_leader_since(status: LeaseStatus) -> float:
@@ -161,27 +161,27 @@ def _needs_leader_since(status: LeaseStatus) -> float:
     return status.written
 
 
-def _leadership(status: LeaseStatus, now: float, context: Context) -> Problem | None:
+def _leadership(status: LeaseStatus, now: float, evidence: Evidence) -> Problem | None:
     """Return the problem with a lease that needs a leader and has none."""
     if status.leader:
         return None
     if status.state in (LeaseState.MISSING, LeaseState.VACANT, LeaseState.RESTORED):
-        return _without_record(status, now, context)
-    is_wanted = context.required or context.has_process or status.has_runs
+        return _without_record(status, now, evidence)
+    is_wanted = evidence.required or evidence.has_process or status.has_runs
     if status.state is LeaseState.OPEN:
-        return _after_release(status, now, context) if is_wanted else None
-    if not is_wanted and status.kind is Kind.LOCK:
+        return _after_release(status, now, evidence) if is_wanted else None
+    if not is_wanted and status.kind is JobKind.LOCK:
         return None
     during = " during a run" if status.unfinished else ""
     return Problem(Reason.LEADERLESS, f"No leader: {status.holder} stopped responding{during}.", status.written)
 
 
-def _without_record(status: LeaseStatus, now: float, context: Context) -> Problem | None:
+def _without_record(status: LeaseStatus, now: float, evidence: Evidence) -> Problem | None:
     """Return the problem with a lease that no leader has written in this store."""
-    if status.state is LeaseState.MISSING and not context.has_process:
+    if status.state is LeaseState.MISSING and not evidence.has_process:
         text = "Not found in the store, and no members discovered. Check the group name and the store."
         return Problem(Reason.NEWBORN, text)
-    if not (context.required or context.has_process or status.has_runs):
+    if not (evidence.required or evidence.has_process or status.has_runs):
         return None
     cause = "was restored or has failed over" if status.state is LeaseState.RESTORED else "is new or was restarted"
     if now - status.written >= status.ttl + FIRST_ELECTION_SECONDS:
@@ -191,16 +191,16 @@ def _without_record(status: LeaseStatus, now: float, context: Context) -> Proble
     return Problem(Reason.NEWBORN, f"No leader yet: the store {cause}.{wait}")
 
 
-def _after_release(status: LeaseStatus, now: float, context: Context) -> Problem | None:
+def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Problem | None:
     """Return the problem with a lease that its last leader has released."""
-    if context.has_process is False:
+    if evidence.has_process is False:
         return Problem(Reason.STOPPED, "No leader: all its processes have stopped.")
     since = _needs_leader_since(status)
     if _waits_for_tick(status) and status.paused:
         return None
-    if _waits_for_tick(status) and context.has_process:  # it is busy with other jobs, or backs off after a failure
+    if _waits_for_tick(status) and evidence.has_process:  # it is busy with other jobs, or backs off after a failure
         return _late(status, since) if now - since >= LATE_AFTER_SECONDS else None
-    may_back_off = status.failures.count and (context.has_process or status.kind is not Kind.INTERVAL)
+    may_back_off = status.failures.count and (evidence.has_process or status.kind is not JobKind.INTERVAL)
     allowed = HANDOVER_SECONDS + (MAX_RETRY_PAUSE_SECONDS if may_back_off else 0.0)
     if now - since < allowed:
         return None
@@ -219,7 +219,7 @@ def _last_run(status: LeaseStatus) -> Problem | None:
         return Problem(Reason.FAILED, text)
     if status.latest == ticks.RUNNING:
         return _crashes(status)
-    if count and status.kind is Kind.CONTINUOUS:
+    if count and status.kind is JobKind.CONTINUOUS:
         return Problem(Reason.FAILED, f"The job has just failed{why}")
     if count or status.latest == ticks.FAILED:
         return Problem(Reason.FAILED, f"The last {run} failed{why}")
@@ -267,4 +267,4 @@ def _pause(status: LeaseStatus) -> Problem | None:
 
 
 def _unit(status: LeaseStatus) -> str:
-    return "tick" if status.kind is Kind.SCHEDULE else "iteration"
+    return "tick" if status.kind is JobKind.SCHEDULE else "iteration"

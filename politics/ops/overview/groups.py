@@ -10,7 +10,7 @@ from typing import Any
 from election import Register, StoreUnavailable
 from election.clock import SystemClock, wall_ms
 from election.record import Record, check_name
-from politics.health.status import Kind, LeaseState, LeaseStatus
+from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.ops.overview.reading import COORDINATOR_TIMEOUT_SECONDS, read_row
 from politics.ops.overview.recent_runs import RecentRuns
 from politics.ops.overview.row import Row, importance, is_old_lock
@@ -152,8 +152,8 @@ class GroupPoller:
         """Return whether a group needs a leader because it was named, even if it looks unused."""
         if row.group not in self._groups:
             # Its scheduler was named. If that is alive, an idle job may have been removed from it.
-            return row.stopped or row.lease.kind is Kind.UNKNOWN
-        may_be_free = row.lease.kind is Kind.LOCK or (row.items is not None and row.items.is_feed)
+            return row.stopped or row.lease.kind is JobKind.UNKNOWN
+        may_be_free = row.lease.kind is JobKind.LOCK or (row.items is not None and row.items.is_feed)
         return self._strict or not may_be_free
 
     def _named(self) -> list[str]:

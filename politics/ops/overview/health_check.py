@@ -6,7 +6,7 @@ Nagios, Icinga and Checkmk use a plugin's exit code as its status, and display t
 import enum
 from collections.abc import Sequence
 
-from politics.health.status import Kind, LeaseState
+from politics.health.status import JobKind, LeaseState
 from politics.health.verdict import Problem, Reason, worst_first, worst_level
 from politics.ops.overview.incidents import HOUR
 from politics.ops.overview.row import Row
@@ -99,7 +99,7 @@ def _check_continuous(row: Row, earliest: float) -> tuple[Status, str]:
 
 def _is_continuous(row: Row) -> bool:
     """Return whether a group has no separate runs. A lease with members is no lock, whatever its record looks like."""
-    return bool(row.shards) or row.lease.kind is Kind.CONTINUOUS or (bool(row.members) and not row.lease.has_runs)
+    return bool(row.shards) or row.lease.kind is JobKind.CONTINUOUS or (bool(row.members) and not row.lease.has_runs)
 
 
 def _join_sentences(*sentences: str) -> str:

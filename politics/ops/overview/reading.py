@@ -3,7 +3,7 @@
 from election.errors import BadPolicy, BadRecord
 from election.record import Record
 from politics.health.status import LeaseStatus, read_status
-from politics.ops.overview.row import Items, Row
+from politics.ops.overview.row import ItemCounts, Row
 from politics.sharding import ownership
 from politics.sharding.balance import shard_lease_name
 from politics.sharing.connections import query_coordinator
@@ -49,11 +49,11 @@ def _status(name: str, record: Record | None, now: float) -> LeaseStatus:
     return read_status(name, record, record.at_ms / 1000 if record else now, now)
 
 
-def _read_items(record: Record, feed: FeedState, timeout: float) -> Items | None:
+def _read_items(record: Record, feed: FeedState, timeout: float) -> ItemCounts | None:
     is_feed = POSITION_KEY in record.note
     if feed.complete is True:
-        return Items(feed.progress.mark, feed.progress.mark, {}, is_feed, feed.dead_letters)
+        return ItemCounts(feed.progress.mark, feed.progress.mark, {}, is_feed, feed.dead_letters)
     found = query_coordinator(record.note, timeout)
     if found is None:
         return None
-    return Items(found["items"], found["done"], found["hands"], is_feed, feed.dead_letters)
+    return ItemCounts(found["items"], found["done"], found["hands"], is_feed, feed.dead_letters)

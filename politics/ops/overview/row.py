@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from election.record import Record, State
-from politics.health.status import Kind, LeaseState, LeaseStatus
-from politics.health.verdict import Context, Problem, Reason, is_unused, verdict, worst_first
+from politics.health.status import JobKind, LeaseState, LeaseStatus
+from politics.health.verdict import Evidence, Problem, Reason, is_unused, verdict, worst_first
 from politics.peers.peer import Peer, distinct_stores
 from politics.sharding.balance import format_ranges
 from politics.sharding.ownership import Ownership
@@ -21,7 +21,7 @@ NO_LEADER = frozenset({Reason.STOPPED, Reason.LEADERLESS, Reason.NEWBORN})
 
 
 @dataclass(frozen=True, slots=True)
-class Items:
+class ItemCounts:
     """The progress of a leader that distributes buckets, or the items of a feed.
 
     Attributes:
@@ -55,7 +55,7 @@ class Row:
         similar: a known name that resembles that of an unknown group.
         runs: the run history, newest first, if it was read.
         lock_succeeded: the Unix time when a lock's last successful run started, according to its run history.
-        required, elsewhere, store_error, record_error: see `Context`.
+        required, elsewhere, store_error, record_error: see `Evidence`.
     """
 
     lease: LeaseStatus
@@ -63,7 +63,7 @@ class Row:
     store: str = ""
     shards: tuple[LeaseStatus, ...] = ()
     ownership: Ownership | None = None
-    items: Items | None = None
+    items: ItemCounts | None = None
     feed_error: str = ""
     members: tuple[Peer, ...] = ()
     scheduler: str = ""
@@ -124,17 +124,17 @@ class Row:
     def unused(self) -> bool:
         """Whether the group was removed or abandoned."""
         recorded = [shard for shard in self.shards if shard.state is not LeaseState.MISSING]
-        return all(is_unused(lease, self.now, self._context) for lease in recorded or [self.lease])
+        return all(is_unused(lease, self.now, self._evidence) for lease in recorded or [self.lease])
 
     @cached_property
     def problems(self) -> tuple[Problem, ...]:
         """The verdict on the group, most severe first."""
         if not self.shards:
-            return verdict(self.lease, self.now, self._context)
+            return verdict(self.lease, self.now, self._evidence)
         if self.unused:
             return ()
-        context = replace(self._context, required=True)
-        by_shard = [verdict(shard, self.now, context) for shard in self.shards]
+        evidence = replace(self._evidence, required=True)
+        by_shard = [verdict(shard, self.now, evidence) for shard in self.shards]
         return worst_first(replace(problem, about=self.group) for problem in _merge_shards(by_shard))
 
     @property
@@ -143,8 +143,8 @@ class Row:
         return {problem.reason for problem in self.problems}
 
     @cached_property
-    def _context(self) -> Context:
-        context = Context(
+    def _evidence(self) -> Evidence:
+        evidence = Evidence(
             required=self.required,
             store_error=self.store_error,
             record_error=self.record_error,
@@ -152,9 +152,9 @@ class Row:
             elsewhere=self.elsewhere,
         )
         # A scheduler's processes do not say which jobs they have, so they do not keep a removed job in use.
-        if self.members or (self.processes and not is_unused(self.lease, self.now, context)):
-            return replace(context, has_process=True)
-        return replace(context, has_process=False) if self.stopped else context
+        if self.members or (self.processes and not is_unused(self.lease, self.now, evidence)):
+            return replace(evidence, has_process=True)
+        return replace(evidence, has_process=False) if self.stopped else evidence
 
 
 def _merge_shards(by_shard: Sequence[Sequence[Problem]]) -> Iterator[Problem]:
@@ -188,7 +188,7 @@ def importance(row: Row) -> int:
         return 2
     has_unfinished_feed = row.items is not None and row.items.is_feed and row.items.total != row.items.done
     if lease.has_runs or has_unfinished_feed:
-        next_tick = lease.due if lease.kind is Kind.SCHEDULE else None
+        next_tick = lease.due if lease.kind is JobKind.SCHEDULE else None
         overdue = row.now - max(lease.written, next_tick or 0.0)
         return 2 if row.members or overdue < DAY else int(overdue < WEEK)
     # A released lease stays visible for as long as it was held: days for a service, but only a moment for a per-payment

@@ -8,7 +8,7 @@ proves nothing about a process with `announce=False`. Each record therefore says
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from politics.health.status import Kind, LeaseState
+from politics.health.status import JobKind, LeaseState
 from politics.ops.overview.row import Row
 from politics.peers.peer import Peer, normalize_hostname
 
@@ -32,7 +32,7 @@ def with_processes(rows: Sequence[Row], processes: Mapping[str, Sequence[Peer]])
 
 def _with_scheduler(row: Row, names: set[str]) -> Row:
     """If a record names no owner, it belongs to the scheduler that its name starts with."""
-    may_be_job = row.is_unknown or (row.has_record and row.lease.kind in (Kind.SCHEDULE, Kind.UNKNOWN))
+    may_be_job = row.is_unknown or (row.has_record and row.lease.kind in (JobKind.SCHEDULE, JobKind.UNKNOWN))
     if not may_be_job or row.lease.announces or row.members:
         return row
     name = max((name for name in names if row.group.startswith(f"{name}/")), key=len, default="")

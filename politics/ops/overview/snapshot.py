@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from election import Register, StoreUnavailable
-from election.cell import decode_cell
+from election.cell import decode_for_report
 from election.clock import SystemClock
 from election.record import Record, check_name
 from election.register import Cell, FullRegister, with_default_methods
@@ -56,7 +56,7 @@ class PollCache:
         server = self._register.shard(name)
         self._raise_if_failed(server)
         cell = self.cells[name]
-        return decode_cell(server, name, cell) if cell else None
+        return decode_for_report(server, name, cell) if cell else None
 
     def identity(self, name: str) -> str:
         """Return the identity of the server that stores `name`."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from politics.health.status import LeaseState
-from politics.ops.overview.row import Items, Row
+from politics.ops.overview.row import ItemCounts, Row
 from politics.ops.overview.wording import iso_tick, iso_time
 from politics.peers.peer import Peer, normalize_hostname
 from politics.worker.history.runs import CRASH_ERROR, DONE, SKIPPED
@@ -60,14 +60,14 @@ def _past_lines(row: Row, wide: bool) -> Iterator[str]:
         yield f"last successful run: {iso_time(row.last_success)}"
 
 
-def _describe_progress(items: Items) -> str:
+def _describe_progress(items: ItemCounts) -> str:
     what = "items" if items.is_feed else "buckets"
     total = f" of {items.total}" if items.total else ""
     dead_letters = f", {items.dead_letters} of them dead-lettered: see politics feeds" if items.dead_letters else ""
     return f"{what}: {items.done}{total} done{dead_letters}"
 
 
-def _assignments(items: Items | None) -> dict[str, str]:
+def _assignments(items: ItemCounts | None) -> dict[str, str]:
     """Describe what each worker is on. Feed items are only counted, because their numbers mean nothing to users."""
     if items is None:
         return {}

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from politics.health.status import Kind, LeaseState, LeaseStatus
+from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import FIRST_ELECTION_SECONDS, Reason
 from politics.ops.overview.activity import Activity
 from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, IncidentLog
@@ -179,7 +179,7 @@ class GroupHistory:
         """Serialize the group for the dashboard."""
         row, lease, state = self._row, self._row.lease, _state(self._row)
         since = self._since()
-        following = iso_tick(lease.next_tick_ms) if lease.kind is Kind.SCHEDULE else _rounded(lease.next_run)
+        following = iso_tick(lease.next_tick_ms) if lease.kind is JobKind.SCHEDULE else _rounded(lease.next_run)
         processes = row.processes or row.members
         run = last_run(row)
         return {
@@ -189,12 +189,12 @@ class GroupHistory:
             "since": since and round(since, 3),
             "seen": self._polled_at if self._stale else None,
             "slot": lease.iteration,
-            "ran": iso_time(lease.succeeded) if lease.kind is Kind.LOCK else None,
+            "ran": iso_time(lease.succeeded) if lease.kind is JobKind.LOCK else None,
             "tick": iso_tick(lease.tick_ms),
             "work": "interrupted" if state == "no leader" and lease.unfinished else recorded_outcome(lease),
             "started": _rounded(lease.started) if lease.running else None,
             "next": None if state == "no leader" else following,
-            "scheduled": lease.kind is Kind.SCHEDULE,
+            "scheduled": lease.kind is JobKind.SCHEDULE,
             "paused": lease.paused,
             "shards": len(row.shards) or None,
             "owners": len(row.ownership.owners) if row.ownership else None,

@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from election.durations import format_duration
-from politics.health.status import Kind, LeaseState, LeaseStatus
+from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import Reason
 from politics.ops.overview.row import Row
 from politics.runtime.outcome import CANCELED
@@ -81,7 +81,7 @@ def _activity(row: Row) -> str:
 
 def is_handing_over(row: Row) -> bool:
     """Return whether a group's leader has released the lease, and a successor is expected."""
-    needs_successor = row.lease.kind is Kind.INTERVAL or row.lease.unfinished
+    needs_successor = row.lease.kind is JobKind.INTERVAL or row.lease.unfinished
     return row.lease.state is LeaseState.OPEN and needs_successor
 
 
@@ -104,7 +104,7 @@ def last_run(row: Row) -> LastRun | None:
     for run in row.runs:
         if run.outcome != SKIPPED:
             return LastRun(outcome_label(run), run.started.timestamp(), run.host, run.seconds)
-    if lease.kind is Kind.LOCK and lease.succeeded:
+    if lease.kind is JobKind.LOCK and lease.succeeded:
         return LastRun(DONE, lease.succeeded)
     outcome = recorded_outcome(lease)
     if outcome in (None, ticks.RUNNING, ticks.NONE, ticks.SKIPPED) or lease.paused:

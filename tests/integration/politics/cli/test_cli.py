@@ -198,8 +198,8 @@ def test_run_ignores_an_unrelated_process_method(command: Start, old_store: str)
 @pytest.mark.parametrize(
     ("arguments", "keyword"),
     [
-        (["workers.py"], "Invalid target 'workers.py'"),
-        (["C:/pork/workers.py"], "Invalid target 'C:/pork/workers.py'"),
+        (["workers.py"], "Name one"),
+        (["C:/pork/workers.py"], "No such file"),
         (["nowhere.py:Pork"], "file: nowhere.py"),
         (["nowhere.at.all:Pork"], "module nowhere.at.all"),
         (["workers.py:Beef"], "does not exist. Available: Batch, Idle, Leaver, Pork, Prepared"),

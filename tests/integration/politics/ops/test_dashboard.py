@@ -16,6 +16,7 @@ import pytest
 from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
 
 from discovery import Registry
+from election import open_register
 from election.stores.memory import MemoryRegister
 from politics.jobs import Queue
 from politics.ops.dashboard.actions import Actions
@@ -26,7 +27,7 @@ from politics.ops.overview.timeline import INCIDENT_KINDS, History
 from politics.peers.peer import Peer
 from tests.integration.conftest import MakeStage
 from tests.support import commands
-from tests.support.overview import HANDED_OVER, Sample, idle_job, row, run, two_stores
+from tests.support.overview import HANDED_OVER, Sample, idle_job, leave_locks, row, run, two_stores
 from tests.support.processes import Process, free_port, running
 from tests.support.programs.token_worker import now
 from tests.support.servers.memcached import Memcached
@@ -184,6 +185,8 @@ def test_run_history_comes_from_the_store_and_updates(old_store: str, visit: Vis
 
 
 def test_unreachable_store_is_reported_until_it_recovers(own_memcached: Memcached, visit: Visit) -> None:
+    with contextlib.closing(open_register(own_memcached.url)) as register:
+        leave_locks(register, ["mailer"])
     with dashboard("mailer", "--store", own_memcached.url, "--port", 0, **NO_DISCOVERY) as (_, url):
         page = visit(url)
         expect(page.locator("#headline")).to_have_text("Nothing needs your attention.")

@@ -19,7 +19,7 @@ from politics.ops.overview import groups
 from politics.ops.overview.control import CommandRejected, send_commands
 from politics.ops.overview.groups import MAX_ROWS, SHOW_ALL_LIMIT, GroupPoller
 from politics.ops.overview.reading import read_row
-from politics.ops.overview.row import DAY, WEEK, Items, importance, is_old_lock
+from politics.ops.overview.row import DAY, WEEK, ItemCounts, importance, is_old_lock
 from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer
 from politics.worker.agenda import PAUSED
@@ -275,8 +275,8 @@ OPEN = State.OPEN
         (row(members=()), WEEK, 0),
         (idle_job("bill", next=round(1000 * (NOON + 4 * WEEK))), 3 * WEEK, 2),
         (idle_job("bill", next=round(1000 * (NOON + 2 * WEEK))), 3 * WEEK, 0),
-        (row(**LOCK, state=OPEN, items=Items(None, 2, {}, is_feed=True)), 61, 2),
-        (row(**LOCK, state=OPEN, items=Items(3, 3, {}, is_feed=True)), 61, 0),
+        (row(**LOCK, state=OPEN, items=ItemCounts(None, 2, {}, is_feed=True)), 61, 2),
+        (row(**LOCK, state=OPEN, items=ItemCounts(3, 3, {}, is_feed=True)), 61, 0),
         (row(pid=None), 1, 1),
         (row(pid=None, record_error="the cell holds pork"), 1, 2),
     ],
