@@ -10,6 +10,7 @@ from election.record import check_name
 from election.stores.default_store import choose_store, open_shared_store
 from politics.ops.canceled_run import CanceledRun
 from politics.ops.overview.control import send_cancel, send_trigger
+from politics.ops.overview.group_status import GroupStatus, read_group_status
 from politics.ops.pause import set_paused
 from politics.ops.triggered_run import TriggeredRun
 from politics.worker.history.reader import run_history
@@ -25,8 +26,8 @@ class Group:
     The constructor does no I/O, and there is nothing to close. Every method blocks on the store.
 
     Args:
-        name: the group, or the job as `SCHEDULER/JOB`. With a scheduler's name, `pause`, `resume` and `history` apply
-            to all its jobs.
+        name: the group, or the job as `SCHEDULER/JOB`. With a scheduler's name, `status`, `pause`, `resume` and
+            `history` apply to all its jobs.
         store, servers: the store, as for `TokenWorker`.
 
     Raises:
@@ -40,6 +41,13 @@ class Group:
         self._store, self._servers = store, servers
         if store is not None or servers is not None:
             self._open_store()  # validates the settings
+
+    def status(self) -> GroupStatus:
+        """Return what the job is doing and what is wrong with it, as `politics status` does.
+
+        It reads the store once and does not use mDNS. Whether a lease has expired depends on this host's clock.
+        """
+        return read_group_status(self._open_store(), self.name)
 
     def trigger(self, tick: datetime | None = None) -> TriggeredRun:
         """Request one extra run, even during a pause, and return immediately. Call `wait` on the result to follow it.
