@@ -15,6 +15,7 @@ from politics.sharing.consumer import CoordinatorInfo
 from politics.sharing.progress import Progress, decode_progress
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import CRASHES
+from politics.worker.run_age import RUN_AGE
 from politics.worker.slots import CAUSE, DROPPED, ERROR, FAILURES, INTERRUPTIONS, SUCCEEDED, Cause, Failures
 
 # Metadata keys in the lease record. They are shared with older versions and must not change.
@@ -31,6 +32,7 @@ FAILED_KEY = "bad"
 MAX_METADATA_CHARS = 590
 """Metadata of this length fits into any record."""
 OMITTED_FOR_SPACE = (
+    (RUN_AGE,),
     ("skipped", "due", ERROR, CAUSE),
     (INTERRUPTIONS, DROPPED, FAILURES, SUCCEEDED),
     (EXTRA_HOSTS_KEY,),

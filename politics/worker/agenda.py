@@ -19,6 +19,7 @@ from election.term import Note
 from politics.runtime.outcome import CANCELED
 from politics.worker.attempts import Attempts, implies_crash
 from politics.worker.cron.schedule import to_datetime
+from politics.worker.run_age import with_run_age
 from politics.worker.slots import Cause, Failures, Slot, Turn, learn, may_be_lost, next_turn, schedule_retry
 from politics.worker.triggers import cancels, number_after_cancel, triggers_after
 
@@ -199,7 +200,8 @@ class SlotAgenda:
             turn = replace(turn, given_up=tuple(number for number in turn.given_up if number != known.number))
         if known:
             dropped += repeated_interruptions(known.failures, turn.slot.failures)
-        return _slot_assignment(turn, dropped, paused=paused, lost=lost)
+        assignment = _slot_assignment(turn, dropped, paused=paused, lost=lost)
+        return replace(assignment, note=with_run_age(turn.slot.note, now)) if turn.run else assignment
 
     def begin(self, assignment: Assignment) -> None:
         """Mark the slot as started."""

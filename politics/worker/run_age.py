@@ -3,13 +3,18 @@
 Like a slot's `left_ms` it is a duration, so that no reader has to compare clocks.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from politics.worker.slots import FAR_MS
 
 RUN_AGE = "age"
 """The metadata key, in whole seconds."""
+
+
+def with_run_age(note: Callable[[float], Mapping[str, Any]], started: float) -> Callable[[float], Mapping[str, Any]]:
+    """Return `note` with the age of a run that `started` on the clock that notes are evaluated with."""
+    return lambda now: {**note(now), **run_age_note(started, now)}
 
 
 def run_age_note(started: float, now: float) -> dict[str, Any]:

@@ -29,6 +29,7 @@ from politics.worker.attempts import MAX_CRASHES, implies_crash
 from politics.worker.cron import ticks
 from politics.worker.cron.schedule import to_datetime
 from politics.worker.cron.state import SKIP_REASONS
+from politics.worker.run_age import run_age_note
 from politics.worker.slots import Cause, may_be_lost
 from politics.worker.triggers import cancels, read_tick_trigger
 
@@ -146,13 +147,13 @@ class TickAgenda:
             paused=paused, resumed=self._resumed_ms, released=self._released_ms, canceled=canceled,
         )  # fmt: skip
         if known is None:
-            return _tick_assignment(turn)
+            return _tick_assignment(turn, now=self._clock.now())
         name = format_instant(known.term_tick)
         dropped = dropped_retry(f"tick {name}", known.attempts, turn.tick.attempts)
         if dropped and canceled:
             dropped = (SkippedWork.canceled(f"tick {name}", {"tick": name}),)
         dropped += repeated_interruptions(known.failures, turn.tick.failures)
-        return _tick_assignment(turn, dropped, known, canceled=canceled)
+        return _tick_assignment(turn, dropped, known, canceled=canceled, now=self._clock.now())
 
     def _seen_at(self) -> int:
         """Return when the record's current version was first seen, according to the current wall clock."""
@@ -236,11 +237,14 @@ class TickNote:
     duplicates. The first renewal after the report drops them, which keeps duplicates rare.
     """
 
-    def __init__(self, turn: ticks.TickTurn) -> None:
-        self._turn, self.reported = turn, False
+    def __init__(self, turn: ticks.TickTurn, decided_at: float) -> None:
+        self._turn, self._decided_at, self.reported = turn, decided_at, False
 
-    def __call__(self, _now: float) -> Mapping[str, Any]:
-        return self._turn.note(reported=self.reported)
+    def __call__(self, now: float) -> Mapping[str, Any]:
+        note = self._turn.note(reported=self.reported)
+        if self._turn.run and "skipped" not in note:  # the skips need the room
+            note |= run_age_note(self._decided_at, now)
+        return note
 
 
 def _lease_end_ms(record: Record) -> int | None:
@@ -254,7 +258,9 @@ def _tick_assignment(
     known: ticks.Tick | None = None,
     *,
     canceled: bool = False,
+    now: float = 0.0,
 ) -> Assignment:
+    """Return the assignment for a decision. If the job is to run, it starts at `now` on the candidate's clock."""
     tick = turn.tick
     name = format_instant(tick.term_tick)
     run_label = f"tick {name}" if tick.backfill is None else f"backfill of tick {name}"
@@ -263,7 +269,7 @@ def _tick_assignment(
         number=tick.term_tick,
         label=run_label if turn.run else idle_label,
         event_fields={"tick": name} if turn.run else {},
-        note=TickNote(turn),
+        note=TickNote(turn, now),
         needs_write=turn.needs_write,
         run=turn.run,
         takeover=turn.takeover,
