@@ -50,7 +50,7 @@ LAYERS = {
         "tuples": "errors",
         "remote": "_compat errors addresses safe_regex",
         "rings": "errors addresses safe_regex beacon tuples remote",
-        "registry": "_compat errors addresses signals beacon board tuples remote rings",
+        "registry": "_compat errors addresses interfaces signals beacon board tuples remote rings",
         "http": "errors remote registry",
     },
     "politics": {
