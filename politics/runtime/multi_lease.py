@@ -157,7 +157,8 @@ class MultiLeaseRun(Run, Generic[W]):
         watch = self._watch_of[name]
         lead = watch.lead
         seen = watch.candidate.observation(lead)
-        if not lead and self._store_of[name].outage.failures:  # the store has the tracker, not each candidate
+        has_lease = lead is not None and not lead.resigned
+        if not has_lease and self._store_of[name].outage.failures:  # the store has the tracker, not each candidate
             seen = replace(seen or Observation(None), store_down=True)
         if watch.abandoned:
             seen = replace(seen or Observation(None), stuck=True)
