@@ -52,36 +52,56 @@ def pop_replicas(parts: SplitResult, options: dict[str, str], *, sentinel: bool)
 
 def pop_settings(parts: SplitResult, options: dict[str, str]) -> dict[str, Any]:
     """Return the connection arguments for a single server's URL, and remove their options. Raises ValueError."""
-    local = parts.scheme == "redis+unix"
-    if local and (parts.hostname or not parts.path.strip("/")):
-        raise ValueError("expected a socket path, as in redis+unix:///run/redis.sock?db=1")
-    if local:
+    _check_address(parts)
+    known = {}
+    if "db" in options:
+        known["db"] = options.pop("db")
+    if parts.scheme == "rediss":
+        known |= _pop_tls_options(options)
+    scheme = parts.scheme.removeprefix("redis+")  # redis-py's name for redis+unix is unix
+    settings = dict(parse_url(f"{scheme}://{parts.netloc}{parts.path}?{urlencode(known)}"))
+    if parts.scheme == "rediss":
+        settings |= _portable_tls_settings(settings)
+    return settings
+
+
+def _check_address(parts: SplitResult) -> None:
+    """Raise ValueError unless the URL names one socket, or one host and at most a database."""
+    if parts.scheme == "redis+unix":
+        if parts.hostname or not parts.path.strip("/"):
+            raise ValueError("expected a socket path, as in redis+unix:///run/redis.sock?db=1")
         check_unix_sockets()
-    else:
-        if not parts.hostname or "," in parts.netloc:
-            raise ValueError("expected one host, as in redis://localhost:6379/0, or redis+sentinel://a,b,c/mymaster")
-        try:
-            _ = parts.port
-        except ValueError:
-            # urllib's message may quote part of an unescaped password.
-            raise ValueError("the port is not a number up to 65535") from None
-        if not re.fullmatch(r"/?[0-9]{0,6}", parts.path):
-            raise ValueError(f"{parts.path.removeprefix('/')!r} is not a database number")
-    known = {name: options.pop(name) for name in OPTIONS & options.keys() if parts.scheme == "rediss" or name == "db"}
-    if parts.scheme == "rediss":
-        known |= {name: path for name, path in pop_tls_files(options, TLS_FILE_OPTIONS).items() if path}
-        if checked := known.get("ssl_cert_reqs"):  # Celery spells it CERT_REQUIRED
-            known["ssl_cert_reqs"] = checked.removeprefix("CERT_").lower()
-            if known["ssl_cert_reqs"] not in ("none", "optional", "required"):
-                raise ValueError(f"ssl_cert_reqs={checked} is invalid. Use none, optional or required")
-    settings = parse_url(f"{'unix' if local else parts.scheme}://{parts.netloc}{parts.path}?{urlencode(known)}")
-    if parts.scheme == "rediss":
-        # redis-py before 6.0 skips the host name check by default, and leaves ssl_min_version a string.
-        verifies = settings.get("ssl_cert_reqs") != "none"
-        settings["ssl_check_hostname"] = verifies and settings.get("ssl_check_hostname", True)
-        if "ssl_min_version" in settings:
-            settings["ssl_min_version"] = int(settings["ssl_min_version"])
+        return
+    if not parts.hostname or "," in parts.netloc:
+        raise ValueError("expected one host, as in redis://localhost:6379/0, or redis+sentinel://a,b,c/mymaster")
+    try:
+        _ = parts.port
+    except ValueError:
+        # urllib's message may quote part of an unescaped password.
+        raise ValueError("the port is not a number up to 65535") from None
+    if not re.fullmatch(r"/?[0-9]{0,6}", parts.path):
+        raise ValueError(f"{parts.path.removeprefix('/')!r} is not a database number")
+
+
+def _pop_tls_options(options: dict[str, str]) -> dict[str, str]:
+    """Remove and return the options of a `rediss://` URL. Raises ValueError."""
+    known = {name: options.pop(name) for name in OPTIONS & options.keys()}
+    known |= {name: path for name, path in pop_tls_files(options, TLS_FILE_OPTIONS).items() if path}
+    if checked := known.get("ssl_cert_reqs"):  # Celery spells it CERT_REQUIRED
+        known["ssl_cert_reqs"] = checked.removeprefix("CERT_").lower()
+        if known["ssl_cert_reqs"] not in ("none", "optional", "required"):
+            raise ValueError(f"ssl_cert_reqs={checked} is invalid. Use none, optional or required")
+    return known
+
+
+def _portable_tls_settings(settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments that make every version of redis-py verify certificates alike."""
+    # redis-py before 6.0 skips the host name check by default, and leaves ssl_min_version a string.
+    verifies = settings.get("ssl_cert_reqs") != "none"
+    changes = {"ssl_check_hostname": verifies and settings.get("ssl_check_hostname", True)}
+    if "ssl_min_version" in settings:
+        changes["ssl_min_version"] = int(settings["ssl_min_version"])
     relax_option = "ssl_exclude_verify_flags"  # redis-py 7.0 and later; see `election.stores.access.tls_context`
-    if parts.scheme == "rediss" and relax_option in inspect.signature(SSLConnection).parameters:
-        settings[relax_option] = [ssl.VERIFY_X509_STRICT]
-    return dict(settings)
+    if relax_option in inspect.signature(SSLConnection).parameters:
+        changes[relax_option] = [ssl.VERIFY_X509_STRICT]
+    return changes
