@@ -6,7 +6,6 @@ backup is up to three leases old, and any of the last five may be restored. A ro
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any
 
 import election.candidate
@@ -51,7 +50,7 @@ class BackupWorld(World):
         self.quiet_since = max(self.quiet_since, self.now)
 
 
-_see, _next_step, _reconcile, _found_in = View.see, election.rules.next_step, election.rules.reconcile, Record.found_in
+_see, _next_step, _reconcile = View.see, election.rules.next_step, election.rules.reconcile
 _restore = Store.restore
 
 
@@ -61,11 +60,6 @@ def trusts_any_generation(self: Record, generation: str) -> Record:
 
 def wait_ignores_generation(self: View, record: Any, version: Any, received: float, generation: str = "") -> View:
     return _see(self, record, version, received)
-
-
-def foreign_is_lost(self: Record, generation: str) -> Record:
-    found = _found_in(self, generation)
-    return replace(found, forgotten=False) if found.foreign else found
 
 
 def same_generation(self: Store, cells: Any, generation: str, now: float) -> None:
@@ -127,13 +121,6 @@ CAUGHT = (
     ),
 )
 NEVER_CAUGHT = (
-    # Not needed for safety if `remembers` satisfies A4, since it is then true only after the leases of earlier
-    # generations have expired. The rule is kept so that a store that miscounts its age cannot elect a second leader.
-    breakage(
-        "a record from another generation is treated as merely lost",
-        0,
-        (Record, "found_in", foreign_is_lost),
-    ),
     # Not needed for safety: no other candidate may take the lease before this one's deadline, which counts from before
     # it sent the takeover. The rule is kept so that leadership never rests on restored data.
     breakage("a candidate adopts its own restored takeover", 0, (_step, "next_step", foreign_takeover_is_adopted)),

@@ -19,6 +19,7 @@ from tests.simulation import (
     replicas,
     retries,
     shared,
+    witness,
 )
 from tests.simulation.backups import RESTORE_FAULTS, BackupWorld
 from tests.simulation.batches import BatchWorld
@@ -44,7 +45,7 @@ from tests.simulation.world import CORRUPTION_FAULTS, STANDARD_FAULTS, World
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT + cancels.CAUGHT
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
-CAUGHT += abandoned.CAUGHT + isolation.CAUGHT
+CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -74,6 +75,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *retries.SIMULATIONS,
     *cancels.SIMULATIONS,
     *crash_marks.SIMULATIONS,
+    *witness.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(
