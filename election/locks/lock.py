@@ -86,8 +86,8 @@ class Lock:
 
         In a coroutine, use `async with lock` instead. Awaiting the term releases it and raises `TypeError`.
 
-        If the holder appears to be dead, this waits up to one `ttl` to confirm it, even beyond `timeout`. Otherwise a
-        short-lived script that tries only once could never take over from a dead holder.
+        If the holder appears to be dead, or the store may have lost its record, this waits up to one `ttl` for its
+        lease to expire, even beyond `timeout`. Otherwise a short-lived script might never get the lock.
 
         Args:
             timeout: the most seconds to wait. Defaults to the lock's `timeout`.
