@@ -105,7 +105,7 @@ def test_old_cancel_does_not_stop_a_run_after_a_lock_has_erased_the_iteration(fa
     fake_clock.advance(5)
     worker.stop()
     Candidate(fake_store.link(), GROUP).attempt().resign()
-    worker.start(job)
+    TokenWorker(group=GROUP, iteration_length=60).start(job)
     fake_clock.advance(100)
     assert completed == [1, 3, 4]
 
