@@ -12,7 +12,7 @@ from election import Register
 from election.cell import forget as forget_record
 from election.clock import SystemClock, wall_ms
 from election.durations import format_duration
-from election.record import Record, check_name, decode, is_usable, reject_newer_format
+from election.record import Record, check_name, decode, is_usable, reject_newer_format, shorten_name
 from election.register import with_default_methods
 from election.removal import find_removable, remove
 from politics.cli.common import ServersOption, StoreOption, fail, open_store, out, print_wrapped, store_options
@@ -80,6 +80,7 @@ def forget(
         return
     if group is None:
         raise typer.BadParameter("Missing argument 'GROUP'. Name a group, or pass --unused-for")
+    group = shorten_name(group)
     with open_store(store, servers) as register:
         cell = register.shard(group).read(check_name(group))
         if cell is None and has_history(register, group):

@@ -13,6 +13,7 @@ from rich.text import Text
 
 from discovery.errors import MulticastUnavailable
 from election import BadStoreURL, Register, open_register
+from election.record import shorten_name
 from politics.cli.check import POLL_SECONDS, RECHECK_SECONDS, check, exit_with
 from politics.cli.common import ServersOption, StoreOption, out, print_error, store_address
 from politics.cli.durations import DURATION
@@ -81,7 +82,7 @@ def status(
 
     Example: politics status mailer --watch --servers localhost:11211
     """
-    groups = groups or []
+    groups = [shorten_name(group) for group in groups or ()]
     # An empty $POLITICS_STORE is probably a mistake, so it still gets the warning about the default store.
     configured = store is not None or bool(servers) or "POLITICS_STORE" in os.environ
 

@@ -52,5 +52,6 @@ def test_command_line_finds_the_same_lock(tmp_path: Path) -> None:
 
     with Lock(LONG, store=store):
         assert run_under_lock() == 75
+        assert politics("status", LONG, "--check", "--store", store).status == 0
     assert run_under_lock() == 0
     assert "done" in politics("history", LONG, "--store", store).out
