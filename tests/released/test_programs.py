@@ -42,6 +42,9 @@ EXCLUDED_TESTS = (
 )
 
 LONGER_ERRORS = {"has no public method '\\1'": "has no public method '\\1'.*"}
+NAMED_HOLDER = {
+    'example("distribunaut/borrowing") ==': '[line.split(" to ")[0] for line in example("distribunaut/borrowing")] =='
+}
 NEW_COMMANDS = {"in cli.COMMANDS}": 'in cli.COMMANDS if f"politics {name}" in (ROOT / "docs/cli.md").read_text()}'}
 
 TEST_PATCHES = {
@@ -50,8 +53,9 @@ TEST_PATCHES = {
         r"<Proxy PYRO:[\w-]{20,}@127\.0\.0\.1:\d+>": r"<Proxy remote://127\.0\.0\.1:\d+/[\w-]{20,}>",
         "PYRO:HW:notes@127.0.0.1:": "/HW:notes",
         "PYRO:": "remote://",
-        # Three error messages have changed.
+        # Some error messages have changed.
         **LONGER_ERRORS,
+        **NAMED_HOLDER,
         "no ring on port N of localhost, 127.0.0.1, localhost:M": (
             "Found no ring at localhost:N, 127.0.0.1:N, localhost:M"
         ),
@@ -74,6 +78,7 @@ TEST_PATCHES = {
     },
     "f83f0f4": {
         **LONGER_ERRORS,
+        **NAMED_HOLDER,
         "__main__.User is not known here, so there is no 'greeting': decorate it": (
             "Cannot read 'greeting': __main__.User"
         ),

@@ -242,11 +242,11 @@ def test_device_lab_runs_each_job_alone_on_a_matching_phone() -> None:
 
 @pytest.mark.usefixtures("network")
 def test_borrowed_service_is_exclusive_until_returned_or_the_borrower_dies() -> None:
-    assert example("services/borrowing") == [
+    assert [re.sub(r" to \S+:\d+$", " to HOLDER", line) for line in example("services/borrowing")] == [
         "before: Hi!",
         "meanwhile, by the borrower: Hi!",
-        "meanwhile, looked up: distributed://hello_app/HelloWorld is on loan",
-        "meanwhile, called: HelloWorld is on loan",
+        "meanwhile, looked up: distributed://hello_app/HelloWorld is on loan to HOLDER",
+        "meanwhile, called: HelloWorld is on loan to HOLDER",
         "after: Hi!",
         "borrowed by a process that crashes",
         "after a borrower's death: Hi!",
