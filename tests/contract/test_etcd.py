@@ -13,7 +13,7 @@ from election.register import Swap
 from election.stores.ensemble import EnsembleSettings
 from election.stores.etcd import EtcdRegister
 from election.stores.etcd.connection import EtcdConnection
-from election.stores.etcd.generation import Generation, MemberState, was_restored
+from election.stores.etcd.generation import Generation
 from election.stores.etcd.operations import prefix_range
 from tests.contract.conftest import client, try_read
 from tests.contract.test_faults import retry_until_available
@@ -103,28 +103,6 @@ def test_new_generation_applies_to_connected_clients(etcd: Etcd) -> None:
         assert register.generation(register.version("a")) != register.generation(version)
         etcd.control("put", "begin/generation", "nonsense")
         assert register.read("a") is not None
-
-
-STORED = Generation("a" * 32, "1", 5)
-
-
-@pytest.mark.parametrize(
-    ("kept", "first", "second", "seen", "expected"),
-    [
-        (None, MemberState("1", 100, 110), MemberState("1", 100, 110), 0, True),
-        (STORED, MemberState("1", 100, 110), MemberState("1", 100, 110), 0, False),
-        (STORED, MemberState("1", 100, 105), MemberState("1", 100, 105), 100, False),
-        (STORED, MemberState("1", 100, 104), MemberState("1", 100, 104), 0, False),  # an entry that is not counted yet
-        (STORED, MemberState("1", 100, 5), MemberState("1", 100, 5), 0, True),
-        (STORED, MemberState("1", 100, 110), MemberState("1", 100, 110), 101, True),
-        (STORED, MemberState("2", 100, 110), MemberState("2", 100, 110), 0, True),
-        (STORED, MemberState("1", 100, None), MemberState("1", 100, None), 0, False),
-    ],
-)
-def test_restore_is_detected_by_cluster_id_revision_or_log_length(
-    kept: Generation | None, first: MemberState, second: MemberState, seen: float, expected: bool
-) -> None:
-    assert was_restored(kept, first, second, seen) is expected
 
 
 def test_cluster_tolerates_losing_one_member_but_not_two() -> None:

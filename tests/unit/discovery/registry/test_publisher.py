@@ -95,7 +95,7 @@ def test_service_can_be_borrowed_as_soon_as_it_is_announced() -> None:
     assert given
 
 
-def test_second_provider_of_an_unshared_name_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_second_provider_of_an_unshared_name_is_logged(own_log: pytest.LogCaptureFixture) -> None:
     view, closed = ServiceView(), threading.Event()
     transport = SimpleNamespace(announcement_count=0, settle=list, publish=lambda *_: None, withdraw=print)
     with Server("127.0.0.1") as server:
@@ -105,8 +105,8 @@ def test_second_provider_of_an_unshared_name_is_logged(caplog: pytest.LogCapture
             publisher.add(draft(name, shared=name == "Shared"))
         for number, name in enumerate(("Shared", "Stock")):
             view.put(Offer(f"service-fffffffffffffff{number}", Service("app", name, "http://y.example.com", ""), ""))
-        until(lambda: caplog.messages)
+        until(lambda: own_log.messages)
         closed.set()
-    (warning,) = caplog.messages
+    (warning,) = own_log.messages
     assert "distributed://app/Stock" in warning
     assert "http://y.example.com" in warning

@@ -1,0 +1,116 @@
+"""The shared-key handshake over a real connection. `tests/security/test_relay.py` tests it against a relay."""
+
+import hmac
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from discovery.remote.auth import SharedKey
+from discovery.remote.framing import MessageSocket
+from discovery.remote.handshake import KeyMismatch, authenticate_client, authenticate_server
+from discovery.remote.protocol import Kind, Role
+from tests.support.waiting import DEADLINE
+
+KEY = b"k" * 32
+OTHER_KEY = b"o" * 32
+NONCE = b"n" * 32
+UNMARKED_CHALLENGE = b"c" * 32
+
+
+@pytest.fixture
+def ends():
+    """The server's and the client's end of a connection."""
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as client,
+        listener.accept()[0] as server,
+    ):
+        yield MessageSocket(server, Role.SERVER), MessageSocket(client, Role.CLIENT)
+
+
+@pytest.fixture
+def in_background(ends):
+    """Runs one side of the handshake in a thread, and returns its future."""
+    with ThreadPoolExecutor() as pool:
+        yield pool.submit
+        for end in ends:
+            end.abort()  # or a failed test would leave the thread waiting
+
+
+def proof_without_session(key, side, nonces):
+    """Return the proof that a peer without sessions sends. Released versions depend on this formula."""
+    return hmac.digest(key, b"politics rpc " + side + nonces, "sha256")
+
+
+@pytest.mark.parametrize(
+    ("server_key", "client_keys"),
+    [
+        pytest.param(SharedKey(KEY), [KEY], id="same key"),
+        pytest.param(SharedKey(OTHER_KEY, fallbacks=[KEY]), [KEY], id="server's fallback"),
+        pytest.param(SharedKey(KEY), [OTHER_KEY, KEY], id="client's fallback"),
+    ],
+)
+def test_common_key_starts_a_signed_session(server_key, client_keys, ends, in_background):
+    server, client = ends
+    accepted = in_background(authenticate_client, server, server_key, DEADLINE)
+    authenticate_server(client, client.receive(DEADLINE).body, client_keys, DEADLINE)
+    assert accepted.result(DEADLINE) is None
+    assert not client.forwarded
+    assert client.protocol.session is not None
+    client.send(Kind.CALL, b"call")
+    assert server.receive(DEADLINE).body == b"call"
+    server.send(Kind.RESULT, b"result")
+    assert client.receive(DEADLINE).body == b"result"
+
+
+def test_different_keys_are_rejected_by_both_sides(ends, in_background):
+    server, client = ends
+    accepted = in_background(authenticate_client, server, SharedKey(OTHER_KEY), DEADLINE)
+    with pytest.raises(KeyMismatch):
+        authenticate_server(client, client.receive(DEADLINE).body, [KEY], DEADLINE)
+    assert isinstance(accepted.exception(DEADLINE), PermissionError)
+
+
+def test_first_call_of_a_client_without_a_key_is_returned_to_the_server(ends, in_background):
+    server, client = ends
+    accepted = in_background(authenticate_client, server, SharedKey(KEY, required=False), DEADLINE)
+    client.receive(DEADLINE)
+    client.send(Kind.CALL, b"call")
+    assert accepted.result(DEADLINE) == (Kind.CALL, b"call")
+
+
+def test_client_without_sessions_is_accepted(ends, in_background):
+    server, client = ends
+    accepted = in_background(authenticate_client, server, SharedKey(KEY), DEADLINE)
+    nonces = bytes(client.receive(DEADLINE).body) + NONCE
+    client.send(Kind.AUTHENTICATE, NONCE + proof_without_session(KEY, b"client", nonces))
+    assert client.receive(DEADLINE).body == proof_without_session(KEY, b"server", nonces)
+    assert accepted.result(DEADLINE) is None
+    assert server.protocol.session is None
+
+
+def serve_without_sessions(server, key):
+    """Answer a client as a release without sessions does, and return whether it proved `key`."""
+    server.send(Kind.GREETING, UNMARKED_CHALLENGE)
+    request = bytes(server.receive(DEADLINE).body)
+    nonces = UNMARKED_CHALLENGE + request[:32]
+    server.send(Kind.RESULT, proof_without_session(key, b"server", nonces))
+    return request[32:] == proof_without_session(key, b"client", nonces)
+
+
+def test_server_without_sessions_is_accepted(ends, in_background):
+    server, client = ends
+    proved = in_background(serve_without_sessions, server, KEY)
+    authenticate_server(client, client.receive(DEADLINE).body, [KEY], DEADLINE)
+    assert proved.result(DEADLINE)
+    assert client.protocol.session is None
+
+
+def test_server_without_sessions_is_offered_one_key_per_connection(ends, in_background):
+    server, client = ends
+    proved = in_background(serve_without_sessions, server, OTHER_KEY)
+    with pytest.raises(KeyMismatch) as caught:
+        authenticate_server(client, client.receive(DEADLINE).body, [KEY, OTHER_KEY], DEADLINE)
+    assert caught.value.untried == [OTHER_KEY]
+    assert not proved.result(DEADLINE)
