@@ -32,47 +32,64 @@ class Machine:
         self.asked = self.answering = False
 
 
+class Crowd:
+    """The machines, and the packets that they are due to send."""
+
+    def __init__(self, machines: int, services: int) -> None:
+        self.total = machines * services
+        self.pace = HEARTBEAT_SECONDS
+        for _ in range(100):
+            self.pace = next_heartbeat_seconds(self.pace, HEARTBEAT_SECONDS, self.total)
+        self.machines = [Machine(services, self.pace) for _ in range(machines)]
+        self.order = itertools.count()
+        self.due: list[tuple[float, int, str, Machine]] = []
+        self.asked_at: dict[bytes, float] = {}
+        for machine in self.machines:
+            self.later(random.uniform(0, self.pace), "beat", machine)
+
+    def later(self, seconds: float, what: str, machine: Machine) -> None:
+        """Schedule a "beat", an "answer", or the packet whose number is `what`."""
+        heapq.heappush(self.due, (time.monotonic() + seconds, next(self.order), what, machine))
+
+    def receive_query(self, sender_name: bytes) -> None:
+        """Make every machine answer, each after its own random delay."""
+        if time.monotonic() - self.asked_at.get(sender_name, -1.0) < 0.8:  # zeroconf ignores such a repetition
+            return
+        for machine in self.machines:
+            machine.asked = True
+            if not machine.answering:
+                machine.answering = True
+                self.later(random.uniform(0, reply_window_seconds(self.total)), "answer", machine)
+        self.asked_at[sender_name] = time.monotonic()
+
+    def send_next(self, out: socket.socket) -> None:
+        """Send the packet that is due first, and schedule what follows it."""
+        _, _, what, machine = heapq.heappop(self.due)
+        if what == "beat":
+            self.later(self.pace, "beat", machine)
+        if what == "answer":
+            machine.answering = machine.asked
+            if not machine.asked:
+                return
+            machine.asked = False
+            self.later(reply_cooldown_seconds(self.total), "answer", machine)
+        number = int(what) if what.isdigit() else 0
+        out.sendto(machine.packets[number], GROUP)
+        if number + 1 < len(machine.packets):
+            self.later(PACKET_GAP_SECONDS, str(number + 1), machine)
+
+
 def run(machines: int, services: int) -> None:
     """Send heartbeats and reply to queries for all hosts until killed."""
-    total, pace = machines * services, HEARTBEAT_SECONDS
-    for _ in range(100):
-        pace = next_heartbeat_seconds(pace, HEARTBEAT_SECONDS, total)
-    crowd = [Machine(services, pace) for _ in range(machines)]
-    order = itertools.count()
-    due = [(time.monotonic() + random.uniform(0, pace), next(order), "beat", machine) for machine in crowd]
-    heapq.heapify(due)
-
-    def later(seconds: float, what: str, machine: Machine) -> None:
-        heapq.heappush(due, (time.monotonic() + seconds, next(order), what, machine))
-
+    crowd = Crowd(machines, services)
     with sender() as out, _listener() as queries:
-        print(f"{pace:g}", flush=True)
-        asked: dict[bytes, float] = {}
+        print(f"{crowd.pace:g}", flush=True)
         while True:
-            if select.select([queries], [], [], max(0.0, due[0][0] - time.monotonic()))[0]:
+            if select.select([queries], [], [], max(0.0, crowd.due[0][0] - time.monotonic()))[0]:
                 for name in _query_senders(queries.recv(9000)):
-                    known = time.monotonic() - asked.get(name, -1.0) < 0.8  # zeroconf ignores such a repetition
-                    for machine in () if known else crowd:
-                        machine.asked = True
-                        if not machine.answering:
-                            machine.answering = True
-                            later(random.uniform(0, reply_window_seconds(total)), "answer", machine)
-                    if not known:
-                        asked[name] = time.monotonic()
-            while due[0][0] <= time.monotonic():
-                _, _, what, machine = heapq.heappop(due)
-                if what == "beat":
-                    later(pace, "beat", machine)
-                if what == "answer":
-                    machine.answering = machine.asked
-                    if machine.asked:
-                        machine.asked = False
-                        later(reply_cooldown_seconds(total), "answer", machine)
-                number = int(what) if what.isdigit() else 0
-                if what != "answer" or machine.answering:
-                    out.sendto(machine.packets[number], GROUP)
-                    if number + 1 < len(machine.packets):
-                        later(PACKET_GAP_SECONDS, str(number + 1), machine)
+                    crowd.receive_query(name)
+            while crowd.due[0][0] <= time.monotonic():
+                crowd.send_next(out)
 
 
 def _query_senders(data: bytes) -> Iterator[bytes]:

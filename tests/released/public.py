@@ -256,28 +256,38 @@ def options(words: str, command: Any) -> Iterator[tuple[str, str]]:
     """Yield the entries for a command, its options and its subcommands."""
     arguments: list[Parameter] = []
     for each in command.params:
-        parameter = inspect.signature(command.callback).parameters.get(each.name)
         if each.param_type_name == "argument":
-            if each.required or each.nargs == 1:
-                default = Parameter.empty if each.required else Unquoted(NON_LITERAL)
-                arguments.append(Parameter(each.name, Parameter.POSITIONAL_ONLY, default=default))
-            if each.nargs != 1:
-                arguments.append(Parameter(f"more_{each.name}", Parameter.VAR_POSITIONAL))
+            arguments += positional_parameters(each)
             continue
         if each.required:
             arguments.append(Parameter(each.name, Parameter.KEYWORD_ONLY))
-        for option in (*each.opts, *each.secondary_opts):
-            yield f"{words} {option}", "" if each.is_flag else "VALUE..." if each.multiple else "VALUE"
-            if parameter and isinstance(parameter.default, enum.Enum):
-                yield from ((f"{words} {option} {choice}", "") for choice in type(parameter.default))
-        if parameter and parameter.default not in (None, False) and is_literal(parameter.default):
-            yield f"{words} {each.opts[-1]}, default", repr(parameter.default)
-        if each.envvar:
-            yield f"{words} {each.opts[-1]}, or ${each.envvar}", ""
+        parameter = inspect.signature(command.callback).parameters.get(each.name)
+        yield from option_entries(words, each, parameter)
     yield words, str(Signature(sorted(arguments, key=lambda argument: argument.kind)))
     if words != "politics":  # top-level commands are loaded lazily, by the caller
         for name, inner in getattr(command, "commands", {}).items():
             yield from options(f"{words} {name}", inner)
+
+
+def positional_parameters(argument: Any) -> Iterator[Parameter]:
+    """Yield the parameters of a function that would accept the same values as a command's argument."""
+    if argument.required or argument.nargs == 1:
+        default = Parameter.empty if argument.required else Unquoted(NON_LITERAL)
+        yield Parameter(argument.name, Parameter.POSITIONAL_ONLY, default=default)
+    if argument.nargs != 1:
+        yield Parameter(f"more_{argument.name}", Parameter.VAR_POSITIONAL)
+
+
+def option_entries(words: str, option: Any, parameter: Parameter | None) -> Iterator[tuple[str, str]]:
+    """Yield the entries for one option: its spellings, choices, default and environment variable."""
+    for name in (*option.opts, *option.secondary_opts):
+        yield f"{words} {name}", "" if option.is_flag else "VALUE..." if option.multiple else "VALUE"
+        if parameter and isinstance(parameter.default, enum.Enum):
+            yield from ((f"{words} {name} {choice}", "") for choice in type(parameter.default))
+    if parameter and parameter.default not in (None, False) and is_literal(parameter.default):
+        yield f"{words} {option.opts[-1]}, default", repr(parameter.default)
+    if option.envvar:
+        yield f"{words} {option.opts[-1]}, or ${option.envvar}", ""
 
 
 def addresses() -> Public:

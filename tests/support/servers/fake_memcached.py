@@ -178,12 +178,10 @@ class Connection(asyncio.Protocol):
     def answer(self, line: bytes) -> bytes:
         """Return the response to a command line, or nothing if a data block must follow."""
         name, *words = line.split() or [b""]
+        if not self.authenticated:
+            return self.answer_before_login(name, words)
         noreply = words[-1:] == [b"noreply"]
         match name, words:
-            case b"set", [_, _, _, size, *_] if not self.authenticated:
-                return self.then(int(size), self.login)
-            case _ if not self.authenticated:
-                return b"CLIENT_ERROR unauthenticated"
             case b"get" | b"gets", [_, *_]:
                 return self.get(words, name == b"gets")
             case b"set" | b"add", [key, flags, seconds, size, *_]:
@@ -196,6 +194,22 @@ class Connection(asyncio.Protocol):
             case b"flush_all", _:
                 self.cache.flush()
                 return b"" if noreply else b"OK"
+            case ((b"mg" | b"ms" | b"md" | b"mn"), _) if self.number >= (1, 5):
+                return self.meta(name, words)
+            case b"", _ if self.cache.is_new:
+                return BAD_LINE
+        return self.answer_about_server(name, words)
+
+    def answer_before_login(self, name: bytes, words: list[bytes]) -> bytes:
+        """Accept only a `set`, whose data block holds the credentials."""
+        match name, words:
+            case b"set", [_, _, _, size, *_]:
+                return self.then(int(size), self.login)
+        return b"CLIENT_ERROR unauthenticated"
+
+    def answer_about_server(self, name: bytes, words: list[bytes]) -> bytes:
+        """Respond to a command that inspects the server. Any other command is unknown."""
+        match name, words:
             case b"version", _:
                 return b"VERSION " + self.options.version.encode()
             case b"stats", []:
@@ -206,10 +220,6 @@ class Connection(asyncio.Protocol):
                 return b"".join(b"STAT %b %b\r\n" % (k.encode(), str(v).encode()) for k, v in found) + b"END"
             case b"lru_crawler", [b"metadump", b"all"]:
                 return self.dump()
-            case ((b"mg" | b"ms" | b"md" | b"mn"), _) if self.number >= (1, 5):
-                return self.meta(name, words)
-            case b"", _ if self.cache.is_new:
-                return BAD_LINE
         return b"ERROR"
 
     def login(self, data: bytes) -> bytes:
