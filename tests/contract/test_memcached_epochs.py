@@ -119,11 +119,11 @@ def test_oversized_item_is_a_permanent_error_and_replaces_nothing(version: str) 
         assert register.read("a").data == b"x"  # type: ignore[union-attr]
 
 
-def test_wait_on_a_new_server_is_logged_once(own_memcached, caplog):
-    caplog.set_level("INFO", "election")
+def test_wait_on_a_new_server_is_logged_once(own_memcached, own_log):
+    own_log.set_level("INFO", "election")
     with client(own_memcached.url) as register:
         for name in "aab":
             assert Candidate(register, name, LeasePolicy(600)).attempt() is None
-    (message,) = caplog.messages
+    (message,) = own_log.messages
     assert "just started" in message
     assert 590 < int(message.partition("up to ")[2].split()[0]) < 620

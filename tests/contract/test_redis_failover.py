@@ -121,12 +121,12 @@ def test_operator_reaches_the_leader_whether_or_not_their_urls_agree(master: Rep
         assert look(operator, "a").foreign, "a real change of generation still shows"  # type: ignore[union-attr]
 
 
-def test_plain_url_works_and_warns_once(master: ReplicatedRedis, caplog: pytest.LogCaptureFixture) -> None:
+def test_plain_url_works_and_warns_once(master: ReplicatedRedis, own_log: pytest.LogCaptureFixture) -> None:
     for url in (master.url, master.plain_url, master.plain_url):
         with client(url) as register:
             assert register.swap("a", b"", register.version("a")) is not None
-        assert bool(caplog.records) == (url == master.plain_url)
-    (warning,) = caplog.records
+        assert bool(own_log.records) == (url == master.plain_url)
+    (warning,) = own_log.records
     assert warning.levelno == logging.WARNING
     assert "?replicas=2" in warning.getMessage()
 

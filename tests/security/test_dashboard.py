@@ -86,7 +86,7 @@ def test_action_requires_the_token(port: int, given: str) -> None:
 def test_log_names_the_proxy_user_but_not_the_password(port: int, caplog: pytest.LogCaptureFixture) -> None:
     for given, who in (("Basic b3BzOnNlY3JldA==", "'ops' at 127.0.0.1"), ("Basic pork", "127.0.0.1")):
         assert ask(port, "/act", "POST", PAUSE, authorization=given, politics_token=TOKEN)[0] == 409
-        assert f", by {who}: " in caplog.messages[-1]
+        assert f", by {who}: " in caplog.text
     assert "secret" not in caplog.text
 
 

@@ -221,7 +221,7 @@ def long_warning_interval(monkeypatch):
 
 
 @pytest.mark.usefixtures("long_warning_interval")
-def test_rejection_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
+def test_rejection_warnings_are_rate_limited(own_log: pytest.LogCaptureFixture) -> None:
     with Server("127.0.0.1", access=Access("deny all")) as closed, Server("127.0.0.1") as opened:
         for _ in range(200):
             with socket.create_connection(("127.0.0.1", closed.port)) as sock:
@@ -230,7 +230,7 @@ def test_rejection_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -
                 sender.sock.sendall(b"GET / HTTP/1.1\r\n")
                 with contextlib.suppress(ConnectionError):
                     assert sender.sock.recv(1) == b""
-    warnings = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+    warnings = [record.getMessage() for record in own_log.records if record.levelno >= logging.WARNING]
     assert len(warnings) == 2
     assert "access list" in warnings[0]
     assert "protocol" in warnings[1]

@@ -275,7 +275,7 @@ def test_send_error_is_logged_once_and_heartbeats_continue(kind: str, caplog: py
             lost.get(timeout=EVENT_TIMEOUT)
         del transport.sendto
         assert next_event(EVENT_TIMEOUT)[0] == "added"
-    assert [record.levelname for record in caplog.records] == ["WARNING"]
+    assert [record.levelname for record in caplog.records if "mDNS" in record.getMessage()] == ["WARNING"]
     assert "ZeroDivisionError" in caplog.text
 
 

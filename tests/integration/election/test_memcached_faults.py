@@ -103,6 +103,8 @@ def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_
     workers = {process.name for process in stage.start(3)}
     leader, election = stage.elected()
     stage.wait("effect", who=leader.name)
+    for name in workers - {leader.name}:
+        stage.log(name, "standing by")  # the last line that the election causes
     gone = now()
     own_memcached.stop()
     stopped = now()  # a renewal may have landed just before
@@ -115,11 +117,14 @@ def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_
     until(lambda: now() > gone + 3, "many polls of the stopped store")
     for name in workers:
         stage.log(name, "waiting for the store")
-    for phrase, most in (("waiting for the store", 3), ("cannot renew", 1), ("leadership ended", 1)):
-        assert len([e for e in stage.events("log") if phrase in e["text"] and e["t"] > gone]) == most
-    messages = [e["text"] for e in stage.events("log") if e["t"] > gone]
-    assert len([text for text in messages if "run history" in text]) <= 1
-    assert len([text for text in messages if "this process stalled" not in text and "run history" not in text]) <= 6
+    # A busy host adds lines about stalls, which name neither the group nor the store.
+    subjects = (stage.options["group"], f":{own_memcached.port}")
+    lines = [e["text"] for e in stage.events("log") if e["t"] > gone]
+    messages = [text for text in lines if any(subject in text for subject in subjects)]
+    for phrase, count in (("waiting for the store", 3), ("cannot renew", 1), ("leadership ended", 1)):
+        assert len([text for text in messages if phrase in text]) == count, messages
+    assert len([text for text in messages if "run history" in text]) <= 1, messages
+    assert len([text for text in messages if "run history" not in text]) <= 6, messages
     own_memcached.start()
     back = now()
     successor, succession = stage.elected(after=back)

@@ -281,8 +281,8 @@ def test_nudge_wakes_a_campaign() -> None:
     won[0].resign()
 
 
-def test_campaign_logs_an_outage_and_its_end_once(world: World, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.INFO, "election")
+def test_campaign_logs_an_outage_and_its_end_once(world: World, own_log: pytest.LogCaptureFixture) -> None:
+    own_log.set_level(logging.INFO, "election")
     link = world.store.link()
     link.cut = True
     candidate = world.candidate(link=link)
@@ -292,7 +292,7 @@ def test_campaign_logs_an_outage_and_its_end_once(world: World, caplog: pytest.L
     world.store.corrupt(NAME, world.store.cells[NAME].data if world.store.cells else b"{}")
     world.store.cells.clear()
     assert candidate.campaign(timeout=60).valid
-    assert [record.levelname for record in caplog.records] == ["WARNING", "INFO"]
+    assert [record.levelname for record in own_log.records] == ["WARNING", "INFO"]
     assert candidate.attempt() is None
 
 

@@ -17,7 +17,6 @@ import pytest
 from election import BadPolicy, Candidate, LeasePolicy, Lock, Semaphore, crash_marks, open_register
 from election.record import Record, State
 from election.rules import View
-from election.runtime.loggers import warn_once
 from tests.support.processes import suspend
 
 FAST = LeasePolicy(ttl=600, fast_failover=True)
@@ -36,7 +35,6 @@ sys.stdin.read()
 def marks(monkeypatch):
     if sys.platform != "linux":
         pytest.skip("marks need Linux")
-    warn_once.cache_clear()
     # Not `tmp_path`, which is on overlayfs in a container.
     with tempfile.TemporaryDirectory(dir=crash_marks.DEFAULT_DIRECTORY) as folder:
         monkeypatch.setenv("RUNTIME_DIRECTORY", folder)

@@ -47,12 +47,14 @@ def test_stalled_process_is_logged(caplog: pytest.LogCaptureFixture, monkeypatch
     assert "stalled for 12.0 s" in caplog.text
 
 
-def test_slow_store_is_not_logged_as_a_stall(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    caplog.set_level(logging.INFO)
+def test_slow_store_is_not_logged_as_a_stall(
+    own_log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own_log.set_level(logging.INFO)
     world = World()
     monkeypatch.setattr(world.renewer, "renew_due", iter([world.clock.now() - 5.0, None]).__next__)
     world.renewer._run()
-    assert not caplog.records
+    assert not own_log.records
 
 
 def test_due_renewals_are_batched() -> None:
@@ -238,8 +240,8 @@ def test_failing_note_ends_only_its_own_lease() -> None:
     assert [bad.valid, good.valid] == [False, True]
 
 
-def test_outage_and_recovery_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.INFO, "election")
+def test_outage_and_recovery_are_logged_once(own_log: pytest.LogCaptureFixture) -> None:
+    own_log.set_level(logging.INFO, "election")
     world = World()
     link = world.store.link()
     world.leader(link=link)
@@ -247,7 +249,7 @@ def test_outage_and_recovery_are_logged_once(caplog: pytest.LogCaptureFixture) -
     world.live(6)
     link.cut = False
     world.live(6)
-    assert [record.levelname for record in caplog.records] == ["WARNING", "INFO"]
+    assert [record.levelname for record in own_log.records] == ["WARNING", "INFO"]
 
 
 def test_one_thread_renews_hundreds_of_leases_and_then_exits(fake_clock: WorkerClock) -> None:

@@ -106,8 +106,8 @@ def test_retries_are_reproducible_from_a_seed() -> None:
     assert first == second
 
 
-def test_backoff_grows_and_resets_after_recovery(caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.INFO, "election")
+def test_backoff_grows_and_resets_after_recovery(own_log: pytest.LogCaptureFixture) -> None:
+    own_log.set_level(logging.INFO, "election")
     clock = FakeClock()
     link = FaultyStore(clock).link()
     candidate = Candidate(link, NAME, clock=clock, rng=lambda: 0.999999, renew_with=lambda _r, _t: None)
@@ -123,15 +123,15 @@ def test_backoff_grows_and_resets_after_recovery(caplog: pytest.LogCaptureFixtur
         candidate.attempt(plan=lambda _view: None)
         with pytest.raises(NotElected):
             candidate.campaign(timeout=0, plan=lambda _view: None)
-    messages = [record.getMessage() for record in caplog.records]
+    messages = [record.getMessage() for record in own_log.records]
     assert (
         messages
         == [f"{NAME}: waiting for the store: the link to the store is cut", f"{NAME}: the store is reachable again"] * 2
     )
 
 
-def test_long_outage_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.INFO, "election")
+def test_long_outage_is_logged_once_a_minute(own_log: pytest.LogCaptureFixture) -> None:
+    own_log.set_level(logging.INFO, "election")
     clock, events = FakeClock(), list[str]()
     link = FaultyStore(clock).link()
     candidate = Candidate(link, NAME, clock=clock, on_event=lambda event: events.append(str(event.kind)))
@@ -141,7 +141,7 @@ def test_long_outage_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -
     link.cut = False
     with pytest.raises(NotElected):
         candidate.campaign(timeout=0, plan=lambda _view: None)
-    first, second, third, end = [record.getMessage() for record in caplog.records]
+    first, second, third, end = [record.getMessage() for record in own_log.records]
     assert first == f"{NAME}: waiting for the store: the link to the store is cut"
     assert second.startswith(f"{NAME}: waiting for the store for 60 s: ")
     assert third.startswith(f"{NAME}: waiting for the store for 120 s: ") or "for 121 s: " in third
@@ -185,13 +185,13 @@ def test_alternating_problems_are_throttled_separately_and_counted(caplog):
     assert messages == ["refused web1", "garbled", "refused web2 (2 similar messages suppressed)"]
 
 
-def test_outage_tracker_logs_and_emits_events_per_lease(caplog: pytest.LogCaptureFixture) -> None:
+def test_outage_tracker_logs_and_emits_events_per_lease(own_log: pytest.LogCaptureFixture) -> None:
     clock, events, problem = FakeClock(), list[Event](), StoreUnavailable("it is cut")
     outage = OutageTracker(
         logging.getLogger("election"), "shop", clock, first=1.0, longest=4.0, rng=lambda: 0.0,
         on_event=events.append, leases=["shop/a", "shop/b"],
     )  # fmt: skip
-    caplog.set_level(logging.INFO, "election")
+    own_log.set_level(logging.INFO, "election")
     outage.record_success()
     pauses = []
     for seconds in (0, 59, 2, 1):
@@ -200,7 +200,7 @@ def test_outage_tracker_logs_and_emits_events_per_lease(caplog: pytest.LogCaptur
     assert pauses == [0.5, 1.0, 2.0, 2.0]
     outage.record_success()
     outage.record_success()
-    assert caplog.messages == [
+    assert own_log.messages == [
         "shop: waiting for the store: it is cut",
         "shop: waiting for the store for 61 s: it is cut",
         "shop: the store is reachable again",
@@ -240,11 +240,11 @@ def test_candidate_that_has_reached_the_store_retries_permanent_errors(seen: str
         candidate.campaign(timeout=1.0)
 
 
-def test_stopped_candidate_does_not_log_an_outage(caplog: pytest.LogCaptureFixture) -> None:
+def test_stopped_candidate_does_not_log_an_outage(own_log: pytest.LogCaptureFixture) -> None:
     clock, stop = FakeClock(), threading.Event()
     link = FaultyStore(clock).link()
     link.cut, link.before = True, lambda _method: stop.set()
     started = clock.now()
     with pytest.raises(NotElected, match="stopped"):
         Candidate(link, NAME, clock=clock).campaign(stop=stop)
-    assert (clock.now(), caplog.messages) == (started, [])
+    assert (clock.now(), own_log.messages) == (started, [])

@@ -302,7 +302,8 @@ def test_consumer_reconnects_after_an_outage(
             proxy.accept()
             until(lambda: "two" in handler.seen)
     assert once(handler.seen) == ["one", "two"]
-    warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    about_queue = [record for record in caplog.records if record.getMessage().startswith(f"{queue}: ")]
+    warnings = [record.getMessage() for record in about_queue if record.levelno == logging.WARNING]
     assert len(warnings) == 2
     assert "guest:**@" in warnings[0]
     assert warnings[1] == f"{queue}: consuming again"

@@ -129,7 +129,7 @@ def test_child_of_the_watched_process_pings_the_watchdog(old_store: str, tmp_pat
         assert process.stop() == 0
 
 
-def test_unreachable_systemd_is_logged_once(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_unreachable_systemd_is_logged_once(monkeypatch: pytest.MonkeyPatch, own_log: pytest.LogCaptureFixture) -> None:
 
     def refused(*_: object) -> socket.socket:
         raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
@@ -138,7 +138,7 @@ def test_unreachable_systemd_is_logged_once(monkeypatch: pytest.MonkeyPatch, cap
     manager = ServiceManager("/run/systemd/notify", 30.0, 0)
     manager.notify("READY=1")
     manager.notify("WATCHDOG=1")
-    (line,) = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    (line,) = [record.getMessage() for record in own_log.records if record.levelname == "WARNING"]
     assert "READY=1" in line
     assert line.endswith("add AF_UNIX to RestrictAddressFamilies=")
 

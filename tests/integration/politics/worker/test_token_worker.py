@@ -284,7 +284,7 @@ async def leave_async(_term: Term) -> None:
 
 
 @pytest.mark.parametrize("work", [leave, leave_async])
-def test_exit_status_0_completes_the_slot(old_store: str, work: Work, caplog: pytest.LogCaptureFixture) -> None:
+def test_exit_status_0_completes_the_slot(old_store: str, work: Work, own_log: pytest.LogCaptureFixture) -> None:
     events = list[Event]()
     worker = TokenWorker(group="leaver", store=old_store, announce=False, on_event=events.append)
     with pytest.raises(SystemExit) as caught:
@@ -292,7 +292,7 @@ def test_exit_status_0_completes_the_slot(old_store: str, work: Work, caplog: py
     assert not caught.value.code
     assert [event.kind for event in events if event.slot][-1] is EventKind.SLOT_DONE
     assert last_work(old_store) == "done"
-    assert caplog.messages == []  # of warnings and worse
+    assert own_log.messages == []  # of warnings and worse
 
 
 def test_exit_status_0_completes_the_bucket(old_store: str) -> None:

@@ -36,7 +36,6 @@ from election.clock import SystemClock
 from election.locks.waiting import WaitStrategy
 from election.record import Record, State
 from election.renewer import LeaseRenewer
-from election.runtime.loggers import warn_once
 from election.testing import FaultyStore
 from tests.contract.test_register import in_fork
 from tests.support.waiting import DEADLINE, until
@@ -560,7 +559,6 @@ def test_outage_is_retried_with_backoff_and_logged_once(caplog: pytest.LogCaptur
 
 @pytest.mark.parametrize(("cause", "keyword"), [("new store", "lost"), ("dead holder", "may be dead")])
 def test_overrun_timeout_is_explained_once(caplog: pytest.LogCaptureFixture, cause: str, keyword: str) -> None:
-    warn_once.cache_clear()
     store = FaultyStore(SystemClock())
     if cause == "new store":
         store.flush()

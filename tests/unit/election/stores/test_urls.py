@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from election.errors import BadStoreURL
-from election.runtime.loggers import warn_once
 from election.stores import ADAPTERS, open_register
 from election.stores.default_store import find_store
 from election.stores.passwords import redacted
@@ -156,13 +155,13 @@ def test_missing_scheme_error_suggests_the_url() -> None:
     assert "expected memcached://host:port" in refused("memcached:11211")
 
 
-def test_elasticache_configuration_endpoint_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_elasticache_configuration_endpoint_logs_a_warning(own_log: pytest.LogCaptureFixture) -> None:
     """It is not rejected, because it is safe for a single-node cluster."""
     nodes = [f"shop.fnjyzo.cfg.000{number}.use1.cache.amazonaws.com:11211" for number in (1, 2)]
     assert addresses(servers=nodes) == nodes
-    assert not caplog.records
+    assert not own_log.records
     addresses("memcached://shop.fnjyzo.cfg.use1.cache.amazonaws.com")
-    assert "shop.fnjyzo.cfg.use1.cache.amazonaws.com" in caplog.text
+    assert "shop.fnjyzo.cfg.use1.cache.amazonaws.com" in own_log.text
 
 
 @pytest.mark.parametrize("scheme", ["memcached", "memcacheds"])
@@ -261,11 +260,10 @@ def test_redaction_keeps_the_rest_of_the_url(url, shown):
         ("postgresql://host$@localhost/caf%C3%A9?password=$ecret", None),
     ],
 )
-def test_suspicious_urls_are_logged_once(url, keyword, caplog):
-    warn_once.cache_clear()
+def test_suspicious_urls_are_logged_once(url, keyword, own_log):
     open_register(url), open_register(url)
-    assert [keyword in message for message in caplog.messages] == ([True] if keyword else [])
-    assert "$ecret" not in caplog.text
+    assert [keyword in message for message in own_log.messages] == ([True] if keyword else [])
+    assert "$ecret" not in own_log.text
 
 
 def test_doctor_reports_an_ignored_path():

@@ -181,11 +181,11 @@ def membership(register: Register | None = None) -> Membership:
     return Membership(Candidate(MemoryRegister(), "pork"), register or MemoryRegister())
 
 
-def test_identity_is_empty_on_errors_and_only_unexpected_ones_are_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_identity_is_empty_on_errors_and_only_unexpected_ones_are_logged(own_log: pytest.LogCaptureFixture) -> None:
     assert membership(FixedIdentity(StoreUnavailable("gone"))).fetch_identity() == ""
-    assert caplog.text == ""
+    assert own_log.text == ""
     assert membership(FixedIdentity(ZeroDivisionError("odd"))).fetch_identity() == ""
-    assert "a split cannot be detected" in caplog.text
+    assert "a split cannot be detected" in own_log.text
 
 
 class Counting(MemoryRegister):

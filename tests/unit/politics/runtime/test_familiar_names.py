@@ -45,12 +45,12 @@ def test_other_kinds_of_worker_report_it_too(caplog: pytest.LogCaptureFixture) -
     assert "schedule" not in caplog.text  # a ShardWorker has none
 
 
-def test_attribute_that_the_class_uses_is_not_reported(caplog: pytest.LogCaptureFixture) -> None:
+def test_attribute_that_the_class_uses_is_not_reported(own_log: pytest.LogCaptureFixture) -> None:
     make(timeout=5, perform=lambda self: self.timeout)
     make(interval=30, iteration_length=30)
     make(retries=lambda self: 3)
     make(schedule="@daily")
-    assert not caplog.records
+    assert not own_log.records
 
 
 def test_sticky_false_with_a_schedule_is_reported(caplog: pytest.LogCaptureFixture) -> None:

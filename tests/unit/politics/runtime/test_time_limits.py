@@ -337,22 +337,22 @@ def make_class(base: type, **attributes: object) -> Callable[..., Any]:
 
 @pytest.mark.parametrize("base", [TokenWorker, ShardWorker])
 def test_application_attribute_named_time_limit_is_ignored_with_a_warning(
-    base: type, caplog: pytest.LogCaptureFixture
+    base: type, own_log: pytest.LogCaptureFixture
 ) -> None:
 
     def own(self: Any) -> object:
         return self.time_limit
 
     for attributes in ({"time_limit": own}, {"time_limit": "soon"}, {"time_limit": 5, "fetch": own}):
-        with logs_warning(caplog, "Own.time_limit is ignored"):
+        with logs_warning(own_log, "Own.time_limit is ignored"):
             assert make_class(base, **attributes)(store="memory://own")._effective_time_limit is None
-    with logs_warning(caplog, "did you mean time_limit?"):
+    with logs_warning(own_log, "did you mean time_limit?"):
         make_class(base, time_limits=[5])(store="memory://own")
-    caplog.clear()
+    own_log.clear()
     assert make_class(base, time_limit=5)(store="memory://own")._effective_time_limit == 5
     assert make_class(base, time_limit="5m")(store="memory://own")._effective_time_limit == 300
     assert make_class(base, fetch=own)(store="memory://own", time_limit=6)._effective_time_limit == 6
-    assert not caplog.records
+    assert not own_log.records
 
 
 @pytest.mark.parametrize("value", [0, -1, True, "5 minutes", math.nan])

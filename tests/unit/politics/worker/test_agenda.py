@@ -138,21 +138,21 @@ def test_changed_schedule_is_written_once_per_process(wall: Wall) -> None:
     assert mine.due() == T + 61 * MINUTE
 
 
-def test_tick_far_ahead_is_logged_once_a_minute(wall: Wall, caplog: pytest.LogCaptureFixture) -> None:
+def test_tick_far_ahead_is_logged_once_a_minute(wall: Wall, own_log: pytest.LogCaptureFixture) -> None:
     mine = TickAgenda(RULES, LeasePolicy(10.0), FakeClock(100.0), store="sqlite:///my leases.db")
     seen = view(tick=T + 60 * MINUTE, work="ran")
     mine.learn(seen, "me")
-    with caplog.at_level(logging.ERROR):
+    with own_log.at_level(logging.ERROR):
         for _ in range(3):
             assert not mine.take(seen).run
-    [line] = caplog.messages
+    [line] = own_log.messages
     assert line.startswith("job: recorded tick 2027-01-15T09:00:00Z is 3570 s ahead")
     assert line.endswith("`politics forget job --store 'sqlite:///my leases.db'`")
 
 
-def test_schedule_pitfalls_are_logged_with_the_group_name(caplog: pytest.LogCaptureFixture) -> None:
+def test_schedule_pitfalls_are_logged_with_the_group_name(own_log: pytest.LogCaptureFixture) -> None:
     ticks_of(rules=TickPolicy("job", Cron("* 3 * * *")))
-    [line] = caplog.messages
+    [line] = own_log.messages
     assert line.startswith("job: ")
     assert "every minute" in line
 
