@@ -12,7 +12,7 @@ from politics.health.status import LeaseState
 from politics.health.verdict import Problem, Reason, Severity, worst_first, worst_level
 from politics.ops.overview.row import Row
 from politics.ops.overview.summaries import detail_lines, process_lines
-from politics.ops.overview.wording import iso_time, last_run, roughly, state_label
+from politics.ops.overview.wording import last_run, roughly, state_label
 
 Table = list[tuple[str, ...]]
 """The titles, and then the cells of each group."""
@@ -88,12 +88,14 @@ def _problem_lines(row: Row) -> list[str]:
     reported_once = set() if row.announced else {Reason.STORE}
     if _is_stopped_job(row):
         reported_once.add(Reason.STOPPED)
-    return [_describe_problem(problem) for problem in row.problems if problem.reason not in reported_once]
+    return [_describe_problem(problem, row.now) for problem in row.problems if problem.reason not in reported_once]
 
 
-def _describe_problem(problem: Problem) -> str:
-    since = iso_time(problem.since)
-    return f"{problem.text} Since {since}." if since else problem.text
+def _describe_problem(problem: Problem, now: float) -> str:
+    """Add how long it has lasted, unless the column for the next run shows that."""
+    if problem.since is None or problem.reason not in (Reason.PAUSED, Reason.LEADERLESS):
+        return problem.text
+    return f"{problem.text.removesuffix('.')} (for {roughly(now - problem.since)})."
 
 
 def _run_age(row: Row) -> list[str]:

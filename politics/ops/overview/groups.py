@@ -13,6 +13,7 @@ from election.record import Record, check_name
 from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.ops.overview.reading import COORDINATOR_TIMEOUT_SECONDS, read_row
 from politics.ops.overview.recent_runs import RecentRuns
+from politics.ops.overview.restarts import restart_note, with_current_identity
 from politics.ops.overview.row import Row, importance, is_old_lock
 from politics.ops.overview.schedulers import with_processes
 from politics.ops.overview.snapshot import PollCache
@@ -110,7 +111,7 @@ class GroupPoller:
         self._snapshot = PollCache(self._register)
         members: dict[str, list[Peer]] = {}
         schedulers: dict[str, list[Peer]] = {}
-        for peer in self._discover():
+        for peer in with_current_identity(self._discover(), self._register, self._snapshot):
             (schedulers if isinstance(peer, SchedulerPeer) else members).setdefault(display_name(peer), []).append(peer)
         groups = self._named() or self._choose(members.keys())
         self._snapshot.fetch(groups)
@@ -123,6 +124,10 @@ class GroupPoller:
         if self.status and not rows:
             rows = [self._unreachable("")]
         return rows
+
+    def restart_note(self) -> str:
+        """Return a note if the store has recently been restarted; otherwise an empty string."""
+        return "" if self._snapshot.error else restart_note(self._register)
 
     def may_be_skew(self, rows: list[Row]) -> bool:
         """Return whether a process that seems dead may only have a different clock, which later polls would show."""
@@ -171,7 +176,7 @@ class GroupPoller:
         here = {name: peers for name, peers in discovered.items() if self._use_this_store(peers)}
         if any(row.scheduler for row in rows):
             try:
-                for peer in self._roster.read():
+                for peer in with_current_identity(self._roster.read(), self._register, self._snapshot):
                     if isinstance(peer, SchedulerPeer):
                         name = display_name(peer)
                         here[name] = union([peer], here.get(name) or discovered.get(name, ()))

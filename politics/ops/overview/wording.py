@@ -57,7 +57,8 @@ def state_label(row: Row) -> str:
     if row.announced and row.store_error:
         return "no store"
     label = next((PROBLEM_LABELS[problem.reason] for problem in row.problems if problem.reason in PROBLEM_LABELS), "")
-    if label == PROBLEM_LABELS[Reason.NEWBORN] and (row.is_unknown or row.lease.state is LeaseState.RESTORED):
+    is_not_found = row.is_unknown and not (row.members or row.processes)
+    if label == PROBLEM_LABELS[Reason.NEWBORN] and (is_not_found or row.lease.state is LeaseState.RESTORED):
         return row.lease.state.value
     return label or _activity(row)
 

@@ -60,9 +60,9 @@ class Row {
   tick(now) {
     if (this.element.open) this.runs.refresh();
     const { since, seen, leader, last, due, started } = this.group;
-    const age = started === null || seen !== null ? "" : `for ${roughly(now - started)}`;
+    const age = started === null || seen !== null ? "" : roughly(now - started);
     write(this.pending, describePending(this.group));
-    write(this.age, age);
+    write(this.age, age && `${this.group.label === "running" ? "for" : "running"} ${age}`);
     write(this.since, seen !== null ? `as of ${time(seen)}` : leader ? `leader since ${time(since)}` : "");
     write(this.started, last?.at ? `${describeAge(now - last.at)}, ${time(last.at)}` : "");
     write(this.wait, due === null ? "" : describeWait(due - now));
@@ -75,7 +75,8 @@ class Row {
     const { group, name } = this;
     this.runs.refresh();
     fill(this.lines, group.lines, (line) => make("li", "", line));
-    fill(this.terms, group.led.length ? [group.led] : [], table);
+    // A scheduler's job holds its lease only during a run, so most of its terms fall between two polls.
+    fill(this.terms, group.led.length && !group.scheduler ? [group.led] : [], table);
     const actions = [];
     if (this.canAct) {
       if (group.leader) actions.push(["Hand over", "resign", name, `Ask ${group.leader} to hand over ${name}?`]);
@@ -97,7 +98,7 @@ class Row {
 
 /** Return where the group runs: on its leader or its shard owners, or else where it ran last. */
 function describePlace({ leader, shards, owners, last }) {
-  return leader ?? (shards === null ? (last?.host ?? "") : `${shards} shards, ${owners} owners`);
+  return leader ?? (shards === null ? (last?.host ?? "") : `${shards} shards, ${owners} owner${owners === 1 ? "" : "s"}`);
 }
 
 function describePending({ trigger, canceled, work }) {

@@ -100,8 +100,8 @@ function summary(groups, open) {
   const [text, covered] = worst(open, unhealthy);
   const others = total - covered;
   if (!others) return text;
-  const problems = others === 1 ? "problem needs" : "problems need";
-  return covered ? `${text} ${others} more ${problems} attention.` : `${others} ${problems} attention.`;
+  if (covered) return `${text} ${others} more problem${others === 1 ? "" : "s"}.`;
+  return others === 1 ? "1 problem needs attention." : `${others} problems need attention.`;
 }
 
 /** Return a sentence about the most severe problems, and how many problems it covers. */

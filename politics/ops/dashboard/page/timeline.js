@@ -100,7 +100,7 @@ export function table(led) {
   const rows = led.map((entry) => {
     const gap = after.get(entry.until);
     const gapText = gap?.until ? `no leader for ${span(gap.until - gap.since)}` : gap ? "no leader since" : "";
-    const terms = entry.terms > 1 ? `${entry.terms} terms` : "";
+    const terms = entry.terms > 1 ? `${entry.terms} terms seen` : "";
     const until = entry.until === null ? "" : moment(entry.until);
     const end = label(entry.end) || "active";
     const cells = [entry.leader, moment(entry.since), until, end, gapText, terms, String(entry.fence)];

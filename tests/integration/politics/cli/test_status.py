@@ -16,6 +16,7 @@ from politics import Peer, TokenWorker
 from politics.peers.peer import ANNOUNCEMENT_KIND, parse
 from tests.support.commands import politics
 from tests.support.processes import free_port, python, running
+from tests.support.servers.memcached import Memcached
 from tests.support.terminal import terminal
 from tests.support.waiting import DEADLINE, until
 
@@ -79,6 +80,17 @@ def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, h
             assert f"  did you mean {group!r}?" in screen.lines
             assert not any(line.startswith("politics:") for line in screen.lines)
     assert list(home.iterdir()) == []
+
+
+def test_restarted_store_is_not_mistaken_for_a_different_one(group):
+    with Memcached() as server, Beacon() as beacon:
+        before = Peer(group, "a", "web1", 1, "memcached:before the restart", store_url=server.url)
+        beacon.announce(ANNOUNCEMENT_KIND, before.properties())
+        until(lambda: (row := row_of(group, "--store", server.url))["members"] and not row["elsewhere"])
+        assert "restarted in the last" in politics("status", group, "--store", server.url).out
+        other = Peer(group, "b", "web2", 2, "memcached:another", store_url="memcached://cache.example.com")
+        beacon.announce(ANNOUNCEMENT_KIND, other.properties())
+        until(lambda: row_of(group, "--store", server.url)["split"])
 
 
 def test_status_never_connects_to_an_announced_store(group):

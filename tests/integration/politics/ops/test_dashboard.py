@@ -435,7 +435,7 @@ def test_active_group_with_an_incident_is_highlighted(visit: Visit, monkeypatch:
         row("a", **led, age=130), row("sync", **led, failures=7), row("mailer", **led, members=two_stores())
     ) as url:
         page = visit(url)
-        expect(page.locator("#headline")).to_have_text("mailer may have two leaders. 1 more problem needs attention.")
+        expect(page.locator("#headline")).to_have_text("mailer may have two leaders. 1 more problem.")
         expect(page.locator("details.group.bad b")).to_have_text(["mailer", "sync"])
         expect(group_of(page, "sync").locator(".incident")).to_contain_text("7 times")
         expect(group_of(page, "sync").locator(".state")).to_have_text("failing")

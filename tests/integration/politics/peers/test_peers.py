@@ -185,7 +185,7 @@ def test_split_is_reported_by_both_workers_and_by_status_and_doctor(group: str, 
         assert found["split"]
         assert {member["pid"] for member in found["members"]} == {first.popen.pid, second.popen.pid}
         assert len({member["store"] for member in found["members"]}) == 2
-        until(lambda: "SPLIT" in status(group, "--store", one)[1])
+        until(lambda: "split brain" in status(group, "--store", one)[1])
         expected = f"peers of {group}: use 2 stores"
         ended = until(
             lambda: ended if expected in (ended := politics("doctor", "--store", one)).out else None, expected
