@@ -123,7 +123,8 @@ def _show(poller: GroupPoller, *, configured: bool, watch: bool, wide: bool, as_
         if as_json:
             return json.dumps([json_row(row) for row in rows])
         nothing = not configured and all(row.is_unknown and not row.similar for row in rows)
-        notes = [*(store_errors(rows) if watch else ()), poller.hint or (NOTHING_FOUND if nothing else "")]
+        hint = poller.hint or (NOTHING_FOUND if nothing else "")
+        notes = [*(store_errors(rows) if watch else ()), poller.restart_note(), hint]
         view = render_to_fit if watch and out.is_live else render_status
         return view(poller.recent_runs.add_to(rows), notes, wide=wide)
 

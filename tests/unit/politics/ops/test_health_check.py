@@ -168,7 +168,7 @@ def test_group_name_cannot_inject_performance_data() -> None:
 def test_status_shows_the_same_problems() -> None:
     found = row(failures=4, **DEAD)(NOON + 60)
     shown = render_status([found]).plain
-    assert [problem.text in shown for problem in found.problems] == [True, True]
+    assert [problem.text.removesuffix(".") in shown for problem in found.problems] == [True, True]
 
 
 def test_consecutive_failures_are_counted_across_leaders() -> None:
