@@ -9,8 +9,9 @@ from election.record import State
 from politics.cli import common, history, status_view
 from politics.cli.common import aligned, wrapped
 from politics.ops.overview.timeline import History
-from politics.peers.peer import Peer
+from politics.peers.peer import Peer, SchedulerPeer
 from tests.support.overview import NOON, idle_job, row, run, two_stores
+from tests.support.processes import ROOT
 
 POD: dict[str, Any] = {"host": "mailer-deployment-7d9f8b6c5d-x2kqz", "pid": 4194304}
 
@@ -80,6 +81,20 @@ def test_wide_keeps_its_columns_aligned_and_loses_nothing() -> None:
     assert max(map(len, (title, line, *details))) <= 80
     assert all(fact in details[0] for fact in ("9.5 s", "0.5 s ago", str(found.lease.fence), "iteration 7"))
     assert "memcached:a" in details[1]
+
+
+def test_example_in_the_manual_is_real_output() -> None:
+    store = "memcached://localhost:11211"
+    members = (Peer("mailer", "a", "web2", 4711, fence=1), Peer("mailer", "b", "web1", 812))
+    job = {"scheduler": "shop", "processes": (SchedulerPeer("shop/", "c", "web1", 905),), "store": store}
+    failure = {"work": "failed", "failures": 1, "error": "ConnectionError: the bank is down"}
+    samples = [
+        row(pid=4711, host="web2", members=members, store=store, age=20, left_ms=40_000, runs=[run(NOON - 80)]),
+        idle_job("shop/bill", **job, **failure, runs=[run(NOON - 7200, "failed", host="web1")]),
+    ]
+    lines = status_view.render_status([sample(NOON) for sample in samples]).plain.splitlines()
+    example = "".join(f"    {line}\n" for line in lines)
+    assert example in (ROOT / "docs/cli.md").read_text(), example
 
 
 def test_split_shows_the_store_of_each_member() -> None:
