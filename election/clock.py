@@ -121,8 +121,10 @@ class LostEvent:
         return lambda: subscribers.pop(key, None)
 
     def wake(self) -> None:
-        """Wake all waiting threads and call all subscribers."""
-        if event := vars(self).get("_event"):
-            event.set()
-        for callback in tuple(vars(self).get("_subscribers", {}).values()):
-            callback()
+        """Call all subscribers, in the order in which they subscribed, and then wake all waiting threads."""
+        try:
+            for callback in tuple(vars(self).get("_subscribers", {}).values()):
+                callback()
+        finally:
+            if event := vars(self).get("_event"):
+                event.set()

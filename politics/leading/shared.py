@@ -30,6 +30,7 @@ from politics.leading.leader_loop import LeaderLoop, Options
 from politics.leading.lease_server import LeaseServer, decode_address, encode_address
 from politics.leading.shared_client import ServerLocation, SharedClient
 from politics.leading.shared_server import ServingTerm, SharedEndpoint
+from politics.runtime.child_processes import working_for
 from politics.runtime.daemon import process
 from politics.runtime.run import stop_runs
 from politics.runtime.validation import check_plain_callables
@@ -190,7 +191,8 @@ class Shared(Generic[T]):
         if [fence] != [seen for seen in self._fences if seen != term.fence][-1:]:
             if self._was_served:
                 log.warning("%s: serving a new object; what the last server kept only in memory is lost", self._name)
-            target = self._factory()
+            with working_for(None):  # the object may outlive this term, and so must its child processes
+                target = self._factory()
             if target is None:
                 raise SystemExit(f"{self._name}: server() returned None. It must return the object to share")
         self._last_served = term.fence, target

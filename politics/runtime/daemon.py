@@ -19,7 +19,7 @@ from election.runtime.overrides import current_fake_machine
 from politics._compat.subclasses import calls_super
 from politics._compat.tables import PICKLED_AS
 from politics.name_clash import check_name_clash
-from politics.runtime.child_processes import child_pids
+from politics.runtime.child_processes import children_started_from_now
 from politics.runtime.ignored_settings import snapshot, warn_ignored
 from politics.runtime.run import EXIT_TIMED_OUT as EXIT_TIMED_OUT
 from politics.runtime.run import Run, stop_runs, stop_runs_before_exit
@@ -281,15 +281,15 @@ def process(factories: Sequence[RunFactory]) -> None:
             'put process() under `if __name__ == "__main__":`'
         )
     manager, runs = ServiceManager(*service_manager()), list[Run]()
-    # If this call blocks the main thread, every child process that starts from now on belongs to a job.
-    earlier_children = child_pids() if threading.current_thread() is threading.main_thread() else None
+    # If this call blocks the main thread, every thread that starts from now on belongs to a job.
+    new_children = children_started_from_now() if threading.current_thread() is threading.main_thread() else None
     with SignalQueue(signal.SIGTERM, signal.SIGINT) as signals:
         try:
             for start in factories:
                 runs.append(start(lambda: signals.put(_RUN_FINISHED)))
             _supervise(runs, signals.get, manager)
         finally:
-            timed_out = stop_runs_before_exit(runs, "asked to stop", grace=0.1, earlier_children=earlier_children)
+            timed_out = stop_runs_before_exit(runs, "asked to stop", grace=0.1, new_children=new_children)
     for run in runs:
         if run.failure:
             raise run.failure

@@ -29,6 +29,7 @@ from election.clock import SystemClock
 from election.runtime.forks import ProcessLocal
 from election.runtime.greenlets import join_thread
 from election.runtime.overrides import FakeMachine, current_fake_machine
+from politics.runtime.child_processes import current_children, work_for
 from politics.runtime.protocols import TermT, WorkTerm
 from politics.runtime.run import Run, current_run
 from politics.runtime.stack import frame_of, package_of
@@ -149,10 +150,23 @@ class _ScopedExecutor(ThreadPoolExecutor):
     """The loop's default executor. Calls from a job go to the threads of its `TaskScope`."""
 
     def submit(self, call: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
+        if children := current_children.get():
+            call = children.tracking()(call)
         scope = TaskScope.current.get(None)
         if scope and not scope.over:
             return scope.threads.submit(call, *args, **options)
         return super().submit(call, *args, **options)
+
+
+def _track_children_by_job(loop: asyncio.AbstractEventLoop) -> None:
+    """Tell `work_for` whose turn it is at each step of a task. All async jobs start their children on one thread."""
+    call_soon: Callable[..., asyncio.Handle] = loop.call_soon
+
+    def step(callback: Callable[..., object], *args: object) -> None:
+        work_for(current_children.get())
+        callback(*args)
+
+    loop.call_soon = functools.partial(call_soon, step)  # type: ignore[method-assign, assignment]
 
 
 class _LoopHolder:
@@ -214,6 +228,7 @@ class SharedLoop:
             loop = runner.get_loop()
             asyncio.set_event_loop(loop)  # some libraries look it up outside of a coroutine
             loop.set_task_factory(_make_task)
+            _track_children_by_job(loop)
             loop.set_default_executor(_ScopedExecutor(thread_name_prefix="asyncio"))
             loop.call_soon(self._started.set)
             while not self._closing:

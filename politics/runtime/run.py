@@ -39,7 +39,7 @@ from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
 from election.runtime.greenlets import join_thread
 from election.runtime.loggers import enable_loggers
 from election.runtime.overrides import new_thread
-from politics.runtime.child_processes import child_pids, children_of_threads, kill_at_exit
+from politics.runtime.child_processes import children_of_threads, kill_at_exit, limit_wait_at_exit
 from politics.runtime.error_text import safe_repr
 from politics.runtime.outcome import is_success_exit
 from politics.runtime.stack import is_called_by_script
@@ -114,7 +114,6 @@ class Run:
             stopping=self._stop,
             start_thread=lambda target: self._add_thread(target, f"politics-{group}-overseer"),
             resign=resign,
-            will_exit=lambda: self.foreground,
             after_abandon=self._after_abandon,
         )
         self._new_thread = new_thread if self.rehearsed else _daemon_thread
@@ -344,19 +343,21 @@ def stop_runs(runs: Iterable[Run], reason: str, grace: float | None = None) -> b
 
 
 def stop_runs_before_exit(
-    runs: list[Run], reason: str, grace: float | None = None, earlier_children: set[int] | None = None
+    runs: list[Run], reason: str, grace: float | None = None, new_children: Callable[[], set[int]] | None = None
 ) -> bool:
     """Like `stop_runs`, but also kill the child processes of unfinished jobs when this process exits.
 
     Args:
         runs, reason, grace: as for `stop_runs`.
-        earlier_children: all children except these belong to the jobs. None: only children of the runs' threads.
+        new_children: lists the children of threads that the jobs may have started. None: only the runs' own threads.
     """
     waited_for = _stop_and_wait(runs, reason, grace)
     for run in runs:
         if is_unfinished(run) and not run.manages_children:
-            kill_at_exit(run.group, job_children(run) if earlier_children is None else child_pids() - earlier_children)
-    return _give_up_all(waited_for)
+            kill_at_exit(run.group, new_children() if new_children else job_children(run))
+    timed_out = _give_up_all(waited_for)
+    limit_wait_at_exit(EXIT_TIMED_OUT)
+    return timed_out
 
 
 def _stop_and_wait(runs: Iterable[Run], reason: str, grace: float | None) -> list[Run]:

@@ -13,8 +13,8 @@ until it returns or the process exits. Only this module abandons jobs.
   interrupted.
 - **The shutdown signal reaches the job's child processes too**, as under systemd. A job that has used child processes
   and raises during a shutdown is therefore INTERRUPTED, even if `finish_on_stop` has not stopped it yet.
-- **The process exits while a job is running.** The job's child processes are suspended before its lease is released,
-  and killed at exit. See `child_processes.py`.
+- **A stopped job has child processes.** They are ended or suspended before its lease is released, or as it expires. If
+  it is abandoned after that expiry, it is INTERRUPTED. See `child_processes.py`.
 """
 
 import contextlib
@@ -26,7 +26,7 @@ from dataclasses import replace
 
 from election import LeadershipLost, LeaseTerm
 from election.clock import Clock
-from politics.runtime.child_processes import child_was_killed, children_of_threads, kill_at_exit, track_children
+from politics.runtime.child_processes import JobChildren, child_was_killed, track_children
 from politics.runtime.outcome import CANCELED, Ending, Outcome, classify, classify_after_time_limit, is_success_exit
 from politics.runtime.time_limits import Limits, Stoppable, StopReason, WatchdogThread, WatchedCall
 from politics.runtime.user_code import run_work, user_code
@@ -39,6 +39,8 @@ SIGNAL_SPREAD_SECONDS = 1.0
 SLOW_HOOK_SECONDS = 60.0
 """A hook that runs longer than this is logged."""
 NO_LIMITS = Limits()
+ABANDONED_AS = {StopReason.CANCEL: Ending.CANCELED, StopReason.LEASE_EXPIRED: Ending.INTERRUPTED}
+"""How an abandoned job has ended, unless it has FAILED."""
 
 
 class JobSupervisor:
@@ -51,7 +53,6 @@ class JobSupervisor:
         stopping: the run's event that `start_no_more_jobs` sets.
         start_thread: runs the watchdog on a new thread of the run.
         resign: releases a lease.
-        will_exit: returns whether the process exits when the run ends.
         after_abandon: tells the run that it has to continue without a job's thread.
     """
 
@@ -64,7 +65,6 @@ class JobSupervisor:
         stopping: threading.Event,
         start_thread: Callable[[Callable[[], None]], threading.Thread],
         resign: Callable[[LeaseTerm], object],
-        will_exit: Callable[[], bool],
         after_abandon: Callable[[Stoppable, StopReason], object],
     ) -> None:
         self.failure: BaseException | None = None
@@ -75,7 +75,6 @@ class JobSupervisor:
         self._stopping = stopping
         self._stop_reason = ""
         self._resign = resign
-        self._will_exit = will_exit
         self._after_abandon = after_abandon
         self._watchdog = WatchdogThread(clock, start_thread, self._abandon)
         self._held = set[LeaseTerm]()
@@ -97,10 +96,11 @@ class JobSupervisor:
             label: its name in logs.
             limits: what to do if it runs for too long.
         """
-        call = self._new_call(lease, limits)
+        children = JobChildren(lease.name)
+        call = self._new_call(lease, limits, children)
         has_used_children = track_children()
         try:
-            with self._watching(call):
+            with self._watching(call), self._owning(children, call):
                 result = run_work(job, self._group, label)
         except BaseException as error:  # noqa: BLE001
             return self._overruled(call) or self._classify(call, trim_traceback(error), has_used_children)
@@ -130,9 +130,9 @@ class JobSupervisor:
             return f"{name} raised {type(error).__name__}"
         return ""
 
-    def _new_call(self, lease: Stoppable, limits: Limits) -> WatchedCall:
+    def _new_call(self, lease: Stoppable, limits: Limits, children: JobChildren | None = None) -> WatchedCall:
         grace = self._grace if limits.grace is None else limits.grace
-        return WatchedCall(lease, limits, grace, self._clock.now())
+        return WatchedCall(lease, limits, grace, self._clock.now(), children)
 
     def _elapsed(self, call: WatchedCall) -> float:
         return self._clock.now() - call.started_at
@@ -147,6 +147,26 @@ class JobSupervisor:
             if call.is_abandoned:  # the caller must not use the lease while the watchdog records and releases it
                 self._clock.wait(call.released, math.inf)
             self._watchdog.discard(call)
+
+    @contextlib.contextmanager
+    def _owning(self, children: JobChildren, call: WatchedCall) -> Iterator[None]:
+        """Track the processes that a job starts. If it is stopped, end them before its lease can be released."""
+        lease = call.lease
+        unsubscribe = lease.lost.subscribe(children.find)  # the job may react by killing a shell, but not its commands
+        failed_in_shutdown = False
+        try:
+            with children.tracking():
+                yield
+        except BaseException:
+            failed_in_shutdown = self._stopping.is_set()
+            raise
+        finally:
+            call.mark_returned()
+            unsubscribe()
+            if failed_in_shutdown or lease.lost.is_set() or not lease.remaining():
+                children.terminate(lease.remaining())
+            else:
+                children.spare()
 
     def _overruled(self, call: WatchedCall) -> Outcome | None:
         """Return the outcome of a call whose own result or error no longer counts, or else None."""
@@ -184,7 +204,7 @@ class JobSupervisor:
             return  # left to `abandon_all`, whose caller has to know that a job is still running
         if not call.mark_abandoned():
             return
-        ending = Ending.CANCELED if reason is StopReason.CANCEL else Ending.FAILED
+        ending = ABANDONED_AS.get(reason, Ending.FAILED)
         outcome = Outcome(ending, self._elapsed(call), reason.value, still_running=True, where=call.where())
         try:
             # 1. Its child processes must not run beside the next leader's.
@@ -219,9 +239,8 @@ class JobSupervisor:
         return bool(calls or other_leases)
 
     def _stop_children(self, call: WatchedCall) -> None:
-        """Kill the child processes of a job that is being abandoned, if the process is going to exit."""
-        if self._will_exit():
-            kill_at_exit(self._group, children_of_threads([call.native_thread]))
+        if call.children:
+            call.children.abandon()
 
     def _give_back(self, call: WatchedCall, release_lease: Callable[[LeaseTerm], object]) -> None:
         """Release what an abandoned job holds."""
@@ -234,6 +253,11 @@ class JobSupervisor:
     def running(self) -> bool:
         """Whether a job or a hook has not returned, including an abandoned one."""
         return bool(self._watchdog.calls)
+
+    @property
+    def has_suspended_children(self) -> bool:
+        """Whether an abandoned job has child processes. If it waits for them, it will never return."""
+        return any(call.is_abandoned and call.children and call.children.find() for call in self._watchdog.calls)
 
     @property
     def stuck_threads(self) -> set[threading.Thread]:

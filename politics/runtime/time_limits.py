@@ -7,6 +7,9 @@ Python cannot kill a thread, so the watchdog escalates:
 2. At the `time_limit`, or when an operator cancels the job, it sets `term.lost`, which also cancels an async job.
 3. If the job has still not returned after `grace`, it has the supervisor abandon the job.
 
+When a job's lease expires, its successor does not wait for `grace`, so its child processes are suspended at once. The
+job may be waiting for them, so step 3 then applies too.
+
 The job's thread and the watchdog race to report the outcome, and only the first one does.
 """
 
@@ -23,6 +26,7 @@ from types import FrameType
 from typing import Any, Protocol
 
 from election.clock import Clock, LostEvent
+from politics.runtime.child_processes import SWEEP_SECONDS, JobChildren
 from politics.runtime.outcome import CANCELED, DID_NOT_STOP, TIME_LIMIT_EXCEEDED, Outcome
 from politics.runtime.stack import frame_of, package_of
 
@@ -30,6 +34,8 @@ MIN_WARNING_INTERVAL_SECONDS = 1.0
 """The shortest time between the first two warnings."""
 CHECK_SECONDS = 1.0
 """How often the watchdog checks whether a running job has been canceled, or has lost its lease."""
+MIN_CHECK_SECONDS = 0.001
+"""The shortest wait for a lease that is about to expire."""
 _CALLER_PACKAGES = {"politics", "threading", "asyncio", "concurrent", "contextlib", "functools"}
 """Packages whose frames lie between a thread's entry point and the job."""
 
@@ -40,6 +46,7 @@ class StopReason(enum.Enum):
     TIME_LIMIT = TIME_LIMIT_EXCEEDED
     CANCEL = CANCELED
     TERM_LOST = DID_NOT_STOP
+    LEASE_EXPIRED = "its lease ended while a child process was running"
 
 
 class Stoppable(Protocol):
@@ -49,6 +56,8 @@ class Stoppable(Protocol):
 
     @property
     def lost(self) -> LostEvent: ...
+
+    def remaining(self) -> float: ...
 
     def ask_to_stop(self, reason: str) -> None: ...
 
@@ -86,14 +95,17 @@ class WatchedCall:
         limits: what to do if it runs for too long.
         grace: seconds that it may take to return after it is asked to stop.
         now: the current time.
+        children: the job's child processes. None for a hook, which may run without the lease.
     """
 
-    def __init__(self, lease: Stoppable, limits: Limits, grace: float, now: float) -> None:
+    def __init__(
+        self, lease: Stoppable, limits: Limits, grace: float, now: float, children: JobChildren | None = None
+    ) -> None:
+        self.children = children
         self.lease = lease
         self.limits = limits
         self.started_at = now
         self.thread = threading.current_thread()
-        self.native_thread = threading.get_native_id()
         self.stopped_by: StopReason | None = None
         """Why the watchdog has set `term.lost`. None if it has not, or something else did so first."""
         self.is_abandoned = False
@@ -106,9 +118,10 @@ class WatchedCall:
         self._warn_at = now + limits.due
         self._warning_interval = max(MIN_WARNING_INTERVAL_SECONDS, limits.due)
         self._limit_at = math.inf if limits.time_limit is None else now + limits.time_limit
-        self._check_at = now + CHECK_SECONDS if limits.is_canceled or limits.must_yield else math.inf
+        self._has_expired = False
         self._abandon_at = math.inf
         self._abandon_for: StopReason | None = None
+        self._check_at = now + self._seconds_until_check() if children or limits.must_yield else math.inf
 
     @property
     def next_at(self) -> float:
@@ -132,8 +145,8 @@ class WatchedCall:
         if now >= self._warn_at:
             self._warn(now)
         if self._check_at < math.inf:
-            self._check_at = now + CHECK_SECONDS
             self._check(now)
+            self._check_at = now + self._seconds_until_check()
         if now >= self._limit_at:
             self._limit_at = math.inf
             self._stop(StopReason.TIME_LIMIT, now)
@@ -154,6 +167,23 @@ class WatchedCall:
             self._stop(StopReason.CANCEL, now)
         elif self.limits.must_yield and self.limits.must_yield():
             self._stop(StopReason.TERM_LOST, now)
+        if self.children and not self.lease.remaining():
+            self._check_without_lease(self.children, now)
+
+    def _check_without_lease(self, children: JobChildren, now: float) -> None:
+        if not self._has_expired:  # only once: a command that the job starts to clean up gets the grace period
+            self._has_expired = True
+            children.suspend()
+        children.kill_unwanted()
+        if children.find():
+            self._stop(StopReason.LEASE_EXPIRED, now)
+
+    def _seconds_until_check(self) -> float:
+        if self._abandon_for is StopReason.LEASE_EXPIRED:
+            return SWEEP_SECONDS
+        if self.children and not self._has_expired:
+            return min(CHECK_SECONDS, max(MIN_CHECK_SECONDS, self.lease.remaining()))
+        return CHECK_SECONDS
 
     def _stop(self, reason: StopReason, now: float) -> None:
         """Ask the job to stop, and start its grace period. The first reason is kept."""

@@ -35,12 +35,13 @@ class TaskTerm:
         self.name = repr(job)
         self.lost = LostEvent(self)
         """Set when the task must stop."""
+        self._job = job
         self._clock = clock
         self._stop_reason = ""
 
     def remaining(self) -> float:
-        """Return infinity: only `ask_to_stop` ends this term."""
-        return math.inf
+        """Return the seconds until another worker may claim the job. Only `ask_to_stop` sets `lost`."""
+        return math.inf if self._job._settled else self._job.remaining()  # a task may complete its job early
 
     def ask_to_stop(self, reason: str) -> None:
         """Set `lost`, which cancels an async task."""

@@ -273,7 +273,10 @@ class JobRun(Run):
         timeout = call.options.timeout or None
         can_be_cancelled = is_async(call.work)
 
-        def fail(_outcome: Outcome) -> None:
+        def fail(outcome: Outcome) -> None:
+            if outcome.ending is Ending.INTERRUPTED:
+                log.warning("%r was interrupted: %s%s", job, outcome.reason, outcome.where)
+                return
             job.__exit__(JobTimedOut, JobTimedOut(timeout or 0.0), None)
             report()
 

@@ -1,57 +1,205 @@
-"""The child processes of an abandoned job exit with the worker's process, and the application's own do not."""
+"""The child processes of a stopped job do not run beside its successor, and no others are touched."""
 
+import asyncio
 import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
+import threading
 
 import pytest
 
+from election.clock import SystemClock
+from election.testing import FaultyStore
+from politics import Group, Scheduler, TokenWorker
+from tests.support.children import Backup, running_job, state_of
 from tests.support.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists child processes")
+
 APP = """
-import os, subprocess, time
+import asyncio, os, subprocess, threading, time
+from concurrent.futures import ThreadPoolExecutor
 from politics import TokenWorker
 
-def sleeper(name):
-    return ["sh", "-c", f"sleep 60 & echo $! > {name}.tmp; mv {name}.tmp {name}; wait"]
-
 def job(term):
-    subprocess.run(sleeper("grandchild"))
+    subprocess.run(["sh", "-c", "sleep 60 & echo $! > grandchild.tmp; mv grandchild.tmp grandchild; wait"])
     open("next-step", "w")
 
-own = subprocess.Popen(["sleep", "60"])
-print(own.pid, file=open("own", "w"), flush=True)
+def job_with_a_pool(term):
+    ThreadPoolExecutor().submit(job, term).result()
+
+def serve():
+    while not worker.running:
+        time.sleep(0.01)
+    own = subprocess.Popen(["sleep", "60"])
+    print(own.pid, file=open("own", "w"), flush=True)
+    own.wait()
+
 worker = TokenWorker(group="backup", store="memory://", announce=False, grace=0.2, time_limit=%s)
+threading.Thread(target=serve, daemon=True).start()
 %s
 """
-EXIT = "worker.start(job)\nwhile not os.path.exists('grandchild'): time.sleep(0.05)"
-
-
-def is_running(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    except OSError:
-        return False
+EXIT = "worker.start(job)\nwhile not os.path.exists('stop'): time.sleep(0.05)"
 
 
 @pytest.mark.parametrize(
     ("limit", "start", "status"),
-    [(None, "worker.process(job)", 124), (1, "worker.process(job)", 124), (None, EXIT, 0)],
-    ids=["sigterm", "time_limit", "interpreter_exit"],
+    [
+        (None, "worker.process(job)", 124),
+        (1, "worker.process(job)", 124),
+        (None, "worker.process(job_with_a_pool)", 124),
+        (None, EXIT, 0),
+    ],
+    ids=["sigterm", "time_limit", "exit_waits_for_a_pool", "interpreter_exit"],
 )
-def test_children_are_killed_when_grace_runs_out(tmp_path, limit, start, status):
+def test_children_are_killed_when_the_process_exits(tmp_path, limit, start, status):
+    def pid_in(name):
+        return int(until(lambda: (tmp_path / name).exists() and (tmp_path / name).read_text(), name))
+
     with subprocess.Popen([sys.executable, "-c", APP % (limit, start)], cwd=tmp_path) as app:
-        until((tmp_path / "grandchild").exists, "the job's child")
-        grandchild, own = (int((tmp_path / name).read_text()) for name in ("grandchild", "own"))
+        grandchild, own = pid_in("grandchild"), pid_in("own")
         try:
+            (tmp_path / "stop").touch()
             if status and not limit:
                 app.terminate()
             assert app.wait(DEADLINE) == status
-            until(lambda: not is_running(grandchild), "the job's child to exit")
-            assert is_running(own)
+            until(lambda: state_of(grandchild) == "gone", "the job's child to exit")
+            assert state_of(own) == "running"
             assert not (tmp_path / "next-step").exists()
         finally:
             app.kill()
             os.kill(own, signal.SIGKILL)
+
+
+@pytest.fixture
+def backup(tmp_path):
+    backup = Backup(tmp_path / "backup")
+    yield backup
+    backup.kill()
+
+
+@pytest.fixture
+def store():
+    return FaultyStore(SystemClock())
+
+
+@pytest.mark.parametrize("cause", ["cancel", "time_limit", "lost lease"])
+@pytest.mark.parametrize(
+    ("style", "expected"), [("blocking", "suspended"), ("awaiting", "gone"), ("in_a_thread", "suspended")]
+)
+def test_successor_never_sees_the_child_running(backup, store, tmp_path, cause, style, expected):
+    link, seen = store.link(), []
+    options = {"store": link, "lease_ttl": 2, "time_limit": 1 if cause == "time_limit" else None}
+    successor = TokenWorker(group="shop/job", store=store.link(), lease_ttl=2, announce=False)
+    successor.on_elected = lambda _term: seen.append(backup.states())
+    with running_job("TokenWorker", getattr(backup, style), tmp_path, grace=1, **options) as worker:
+        backup.pids()
+        successor.start(lambda _term: None)
+        try:
+            if cause == "cancel":
+                Group("shop/job", store=store.link()).cancel()
+            if cause == "lost lease":
+                link.cut = True
+            elif expected == "gone":  # its worker would keep the lease for the rest of the iteration
+                until(lambda: backup.states() == {"gone"})
+                worker.stop()
+            assert "running" not in until(lambda: seen)[0]
+            until(lambda: backup.states() == {expected})
+            assert not backup.went_on
+        finally:
+            successor.stop()
+            backup.kill()
+
+
+def test_task_that_loses_its_lease_has_its_child_suspended(backup, tmp_path, monkeypatch):
+    with running_job("task", backup.blocking, tmp_path, grace=0.2):
+        backup.pids()
+        monkeypatch.setattr("politics.jobs.job.Job.remaining", lambda _job: 0.0)
+        until(lambda: backup.states() == {"suspended"})
+        assert not backup.went_on
+        backup.kill()
+
+
+def test_only_the_canceled_jobs_children_are_touched(backup, store, tmp_path):
+    other, left = Backup(tmp_path / "other"), Backup(tmp_path / "left")
+    jobs = Scheduler("shop", store=store.link(), announce=False)
+    children = []
+
+    @jobs.every(3600, at_start=True)
+    async def canceled():
+        children.append(subprocess.Popen(backup.command))  # asyncio knows nothing about it
+        await asyncio.Event().wait()
+
+    @jobs.every(3600, at_start=True)
+    async def neighbour():
+        children.append(subprocess.Popen(other.command))
+        await asyncio.Event().wait()
+
+    @jobs.every(3600, at_start=True)
+    async def starts_a_daemon():
+        children.append(subprocess.Popen(left.command))
+
+    try:
+        with jobs:
+            assert backup.states() == other.states() == left.states() == {"running"}
+            Group("shop/canceled", store=store.link()).cancel()
+            until(lambda: backup.states() == {"gone"})
+            assert other.states() == {"running"}
+        assert (other.states(), left.states()) == ({"gone"}, {"running"})
+    finally:
+        for each in (backup, other, left):
+            each.kill()
+        for child in children:
+            child.wait()
+
+
+def test_orphan_of_a_shell_that_the_job_has_killed_is_ended(backup, store):
+    def job(term):
+        with subprocess.Popen(backup.command) as shell:
+            term.lost.wait()
+            shell.kill()
+
+    worker = TokenWorker(group="backup", store=store.link(), announce=False)
+    worker.start(job)
+    backup.pids()
+    worker.stop()
+    assert backup.states() == {"gone"}
+
+
+def test_job_can_terminate_its_suspended_child(backup, store):
+    link, returned = store.link(), threading.Event()
+
+    def job(_term):
+        with subprocess.Popen(backup.command) as shell:
+            until(lambda: backup.states() == {"suspended"})
+            shell.terminate()
+        returned.set()
+
+    worker = TokenWorker(group="backup", store=link, lease_ttl=1, announce=False)
+    worker.start(job)
+    try:
+        backup.pids()
+        link.cut = True
+        assert returned.wait(DEADLINE)
+        until(lambda: backup.states() == {"gone"})
+    finally:
+        worker.stop()
+
+
+def test_child_that_an_abandoned_job_starts_later_is_suspended_until_it_returns(store, tmp_path):
+    abandoned, finish = threading.Event(), threading.Event()
+    children = []
+
+    def job():
+        abandoned.wait(DEADLINE)
+        children.append(subprocess.Popen(["sleep", "60"]))
+        finish.wait(DEADLINE)
+
+    with running_job("TokenWorker", job, tmp_path, grace=0.05, store=store.link()) as worker:
+        until(lambda: worker.is_leader)
+        worker.stop()
+        abandoned.set()
+        until(lambda: children and state_of(children[0].pid) == "suspended")
+        finish.set()
+        assert children[0].wait(DEADLINE) == -signal.SIGKILL

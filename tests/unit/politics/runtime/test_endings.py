@@ -17,6 +17,7 @@ from politics import Group, Retry, Scheduler, ShardWorker, StaticQueueWorker, To
 from politics.jobs import Jobs, JobWorker
 from politics.leading import WhileLeading, work_while_leading
 from politics.worker.attempts import MAX_CRASHES
+from tests.support.children import Backup, running_job
 from tests.support.waiting import DEADLINE, until
 
 
@@ -226,6 +227,28 @@ def test_outcomes_by_api(api, ending, expected, request, caplog, tmp_path):
     else:
         report, stops = worker_ending(api, ending, request.getfixturevalue("fake_clock"))
     assert report + (", stops" if stops else "") == expected
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists child processes")
+@pytest.mark.parametrize(
+    ("api", "style", "expected"),
+    [
+        # `work_while_leading` runs in the application's event loop, whose children are the application's.
+        *((api, "blocking", "suspended") for api in APIS if api != "work_while_leading"),
+        *((api, "awaiting", "gone") for api in APIS if api not in ("work_while_leading", "WhileLeading")),
+        ("task", "in_a_thread", "suspended"),
+    ],
+)
+def test_job_is_stopped_while_a_child_process_runs(api, style, expected, tmp_path):
+    backup = Backup(tmp_path / "backup")
+    options = {} if api == "task" else {"store": MemoryRegister(), "lease_ttl": 2}
+    try:
+        with running_job(api, getattr(backup, style), tmp_path, grace=0.2, **options):
+            assert backup.states() == {"running"}
+        until(lambda: backup.states() == {expected})
+        assert not backup.went_on
+    finally:
+        backup.kill()
 
 
 def test_service_whose_stop_fails_at_its_time_limit_is_not_started_again():
