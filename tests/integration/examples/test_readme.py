@@ -33,7 +33,7 @@ def paste(programs, tmp_path, monkeypatch):
     with contextlib.ExitStack() as stack:
 
         def start(command):
-            assert f"\n    {command}\n" in README
+            assert f"\n    {command}\n" in README or f"\n    $ {command}\n" in README
             program, *arguments = shlex.split(command)
             return stack.enter_context(running(*programs[program], *arguments))
 
@@ -41,7 +41,7 @@ def paste(programs, tmp_path, monkeypatch):
 
 
 def test_worker_leads_and_status_shows_it(paste, programs):
-    workers = [paste("politics run mailer.py:Mailer") for _ in range(2)]
+    workers = [paste("politics run mailer.py") for _ in range(2)]
 
     def printed():
         return [worker for worker in workers if any("Dear Bob" in line for line in worker.lines)]
@@ -50,13 +50,15 @@ def test_worker_leads_and_status_shows_it(paste, programs):
     status, output = paste("politics status").result()
     assert status == 0
     assert "mailer" in output
+    shown_columns = README.partition("$ politics status\n")[2].splitlines()[0].split()
+    assert shown_columns in [line.split() for line in output.splitlines()], output
     [leader] = printed()
     pid = leader.popen.pid if programs is PROGRAMS else r"\d+"  # Wine numbers its processes itself
     assert re.search(rf":{pid} leader", output), output
 
 
 def test_scheduler_runs_its_job(paste):
-    scheduler = paste("politics run shop.py:jobs")
+    scheduler = paste("politics run shop.py")
     until(lambda: any(line.strip() == "billing" for line in scheduler.lines), "the job's output")
 
 
