@@ -23,6 +23,7 @@ nav:
   - Guides:
       - Leader election:
           - Schedules: docs/schedules.md
+          - Failures: docs/failures.md
           - Cron jobs: docs/cron.md
           - Locks: docs/locks.md
           - Leases and failover: docs/leases.md
@@ -32,6 +33,7 @@ nav:
           - Testing: docs/testing.md
       - Service discovery:
           - Peer discovery: docs/peers.md
+          - Providing a service: docs/providers.md
           - HTTP clients: docs/http.md
           - Borrowing: docs/borrowing.md
           - Networks without multicast: docs/no-multicast.md

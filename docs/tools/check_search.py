@@ -20,6 +20,8 @@ GUIDES = {
     "Django": "web-applications",
     "preload": "web-applications",
     "cancel": "schedules",
+    "timeout": "token-worker",
+    "logging": "monitoring",
 }
 
 

@@ -73,17 +73,21 @@ def test_extras_are_documented_and_installed_from_a_checkout() -> None:
     listed = (ROOT / "docs/installation.md").read_text().partition("## Extras")[2]
     for extra in project["optional-dependencies"].keys() - DEVELOPMENT_EXTRAS:
         assert f"`{extra}`" in listed
-    for extra, other in {"metrics": "monitoring", "celery": "recipes", "amqp": "rabbitmq", "jobs": "jobs"}.items():
-        assert extra in project["optional-dependencies"]
-        assert f"pip install '.[{extra}]'" in (ROOT / f"docs/{other}.md").read_text()
     for page in [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("politics/**/*.py")]:
         assert not re.search(r"pip install '?politics(?!\[[\w,]+\] @ git\+)", page.read_text()), page
 
 
-def test_guides_list_the_libraries_of_extras() -> None:
-    """Most readers have no checkout to install an extra from."""
+def test_guides_name_their_extras() -> None:
+    """In the reader's project, `pip install '.[extra]'` would install the reader's own application."""
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    assert shlex.join(["pip", "install", *extras["dashboard"]]) in (ROOT / "docs/dashboard.md").read_text()
+    guides = {"metrics": "monitoring", "amqp": "rabbitmq", "jobs": "jobs", "dashboard": "dashboard"}
+    for extra, guide in guides.items():
+        assert extra in extras
+        words = (ROOT / f"docs/{guide}.md").read_text().split()
+        assert f"`{extra}` [extra](installation.md#extras)" in " ".join(words)
+    assert [page.name for page in ROOT.glob("docs/*.md") if "pip install '.[" in page.read_text()] == [
+        "installation.md"
+    ]
     (celery,) = extras["celery"]
     assert f"pip install '{celery.replace('>', '[redis]>')}'" in (ROOT / "docs/recipes.md").read_text()
 

@@ -1,4 +1,4 @@
-"""Every API against every way that a job can end. "Outcomes by API" in docs/token-worker.md lists the differences."""
+"""Every API against every way that a job can end. "Outcomes by API" in docs/failures.md lists the differences."""
 
 import asyncio
 import contextlib
