@@ -2,12 +2,16 @@
 
     .venv/bin/python docs/tools/record_demo.py
 
-Rich's web font is replaced with system fonts, so that the picture loads no external resources.
+Rich's web font is replaced with system fonts, so that the picture loads no external resources. This host's name
+is replaced with `localhost`.
 """
 
 import io
 import re
+import socket
 from pathlib import Path
+
+from rich.text import Text
 
 from politics.cli import app
 from politics.cli.common import out, styled
@@ -20,6 +24,8 @@ def main() -> None:
     out.record, out.width, out.file = True, COLUMNS, io.StringIO()
     out.print(styled(("$ politics demo", "bold")))
     app(["demo"], standalone_mode=False)
+    recording = out.export_text(styles=True)  # this also clears the recording
+    out.print(Text.from_ansi(recording.replace(f"{socket.gethostname()}:", "localhost:")))
     svg = out.export_svg(title="politics demo", font_aspect_ratio=0.61, unique_id="demo")
     svg = re.sub(r"@font-face \{.*?\}", "", svg, flags=re.DOTALL)
     svg = svg.replace("font-family: Fira Code, monospace", "font-family: ui-monospace, Menlo, Consolas, monospace")
