@@ -1,11 +1,19 @@
 """Publishes and discovers small announcements on the local network.
 
 A `Beacon` is thread-safe. python-zeroconf does the mDNS and DNS-SD work (RFC 6762, 6763), but a beacon deliberately
-departs from the RFCs in three ways:
+departs from the RFCs, for fast start-up and crash detection:
 
-- It does not probe before using a name. If another host has the same instance name, one of them renames.
-- Liveness is a heartbeat: each announcement is repeated every `period` seconds, with a TTL of three periods.
-- Beacons exchange two private messages, "who is there?" and "gone", under a type that browsers ignore.
+- It does not probe before using a name, which would delay start-up by a second. On a conflict, one side appends a
+  random number. Host names have a random suffix, so they never clash with Avahi's.
+- Liveness is a heartbeat: each announcement is repeated every `period` seconds, with a TTL of three periods. A change
+  is announced three times, 225 ms apart. Neither observes the RFC's rate limits.
+- Beacons exchange two private messages, "who is there?" and "gone", as TXT records under `_to_politics._tcp`, which
+  browsers ignore. A standard query can take over a second, and a new registry listens for only 0.4 s.
+- It asks only multicast questions, because unicast responses are ignored on Linux. Multicast responses are accepted
+  from any source port.
+- Unicast replies go only to on-link hosts, at most 100 per second per socket, and their TTL is not capped.
+- The TXT keys `_at` and `_at6` list addresses from all interfaces; A and AAAA records do not.
+- Dots in instance names become `_`. A TXT record can reach 1342 bytes, and a packet 1460.
 
 Each announcement carries its own period, so beacons with different periods interoperate.
 """

@@ -1,6 +1,16 @@
 """Client-side load balancing and failover for `distributed://` URLs in httpx, httpx2 and requests.
 
 `Transport` and `AsyncTransport` need httpx or httpx2. `ServiceSession` and `Adapter` need requests.
+
+Cookies, redirects and sessions:
+
+- The app is the URL's host name, also for cookies and `.netrc`, and its case is ignored. All its services get a cookie
+  that has `Path=/`, or has any `Path` and was set through a filter.
+- Cookies are stored without `Secure`. The transport withholds them from `http://` providers, but a saved jar is
+  unprotected.
+- A redirect on the provider's origin becomes a `distributed://` URL, so it may reach another provider: there are no
+  sticky sessions. Any other redirect drops credentials, even from `http://` to `https://`.
+- An unpickled session finds its registry only in the same process or a later fork.
 """
 
 from typing import TYPE_CHECKING

@@ -39,6 +39,9 @@ class TupleSpace:
     - A literal in any field of a template is looked up without a scan.
     - Sequences are returned as tuples, and mappings as dictionaries that you may modify.
 
+    Literal fields use a hash index, built on first use. For a million tuples, that blocks the space for up to 2 s, so
+    run each kind of template once early. A template with no hashable literal scans all tuples of its length.
+
     Args:
         now: the clock, in seconds.
         background: if False, no thread is started, and you must call `sweep` to expire requests and run renewers.

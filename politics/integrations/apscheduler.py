@@ -398,6 +398,13 @@ def run_on_leader(
 
     A job that is added after `scheduler.start()` needs a shared job store. A standby logs a warning if it has none.
 
+    A job can also run twice if the job store fails to record the run, or if a process that shares the job store starts
+    at that moment. No jobs start while a job store is failing. If it hangs, another process takes over after 30 to 90
+    s.
+
+    If a leader's clock was ahead, its successor runs no in-memory jobs until that time, and logs gaps of over a minute.
+    Use a new lease name to reset this.
+
     Args:
         scheduler: any APScheduler 3 scheduler, such as `BackgroundScheduler` or `AsyncIOScheduler`.
         name: the lease name, printable and at most 80 bytes.

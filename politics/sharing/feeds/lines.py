@@ -36,6 +36,12 @@ def lines(
     A new feeder resumes in the middle of the file. An unterminated last line is held back until it is complete or the
     file is no longer being written. Byte-order marks are honoured, and gzip, bzip2, xz and zstd are decompressed.
 
+    In a growing file, an unterminated last line waits until the file has no writer and has not changed for 5 s. Only
+    the same user's writers on a Linux host are seen.
+
+    If logrotate renames the file, the feeder finishes it. Truncation, or a failover after the rename, stops every loop:
+    pass the rotated name, such as `access.log.1`, to resume.
+
     Args:
         path: the file, which must be the same for every process that may feed.
         per_item: lines per item. The last item may have fewer, and so may items with very long lines.
