@@ -190,8 +190,8 @@ class JobSupervisor:
         if isinstance(error, LeadershipLost) or is_success_exit(error):
             return lease.lost.is_set()  # no child's death causes these
         killed = child_was_killed(error)
-        if not (self._stopping.is_set() or lease.lost.is_set()):  # the signal may still be on its way to us
-            self._clock.wait(self._stopping, SIGNAL_SPREAD_SECONDS if killed else SIGNAL_SPREAD_SECONDS / 20)
+        if not self._stopping.is_set():  # the signal may still be on its way to us
+            lease.lost.wait(SIGNAL_SPREAD_SECONDS if killed else SIGNAL_SPREAD_SECONDS / 20)
         if lease.lost.is_set():
             return True
         return self._stopping.is_set() and (killed or has_used_children())
@@ -202,7 +202,7 @@ class JobSupervisor:
         """Abandon a job that has used up its grace period, unless it has just returned."""
         if reason is StopReason.TERM_LOST and self._stopping.is_set():
             return  # left to `abandon_all`, whose caller has to know that a job is still running
-        if not call.mark_abandoned():
+        if not (self._holds_something(call) and call.mark_abandoned()):
             return
         ending = ABANDONED_AS.get(reason, Ending.FAILED)
         outcome = Outcome(ending, self._elapsed(call), reason.value, still_running=True, where=call.where())
@@ -223,7 +223,7 @@ class JobSupervisor:
 
         No end is recorded, so the next leader finds the jobs interrupted. One that returns later reports that itself.
         """
-        calls = [call for call in self._watchdog.calls if not call.is_abandoned]
+        calls = [call for call in self._watchdog.calls if self._holds_something(call) and not call.is_abandoned]
         leases_in_use = {call.lease for call in calls}
         other_leases = [lease for lease in self.held if lease not in leases_in_use]
         for call in calls:
@@ -237,6 +237,10 @@ class JobSupervisor:
             log.warning("%s: the worker did not stop in time; releasing its lease", lease.name)
             self._resign(lease)
         return bool(calls or other_leases)
+
+    def _holds_something(self, call: WatchedCall) -> bool:
+        """Return False for a hook that runs after the release, such as `on_lost`. It keeps no other worker waiting."""
+        return call.limits.release is not None or call.lease in self._held
 
     def _stop_children(self, call: WatchedCall) -> None:
         if call.children:

@@ -163,7 +163,7 @@ def test_default_store_warning_is_logged_once(script: Path, tmp_path: Path, monk
     with running(sys.executable, "-c", program, "run", f"{script}:Pork", f"{script}:Beans", *words) as process:
         process.line("works")
         assert process.stop() == 0
-        assert process.result()[1].count("politics.db") == 1
+        assert process.result()[1].count("no store is configured") == 1
 
 
 def test_one_worker_exiting_stops_the_others(script: Path, old_store: str) -> None:
