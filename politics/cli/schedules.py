@@ -29,8 +29,8 @@ from politics.ops.pause import set_paused
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
 from politics.worker.agenda import format_instant
+from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import YEAR_9999_MS, Cron, to_datetime
-from politics.worker.cron.ticks import TickPolicy
 
 GroupArgument = Annotated[
     str, typer.Argument(metavar="GROUP", help="The name of a group, or of a scheduler for all its jobs.")

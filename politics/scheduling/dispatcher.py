@@ -22,7 +22,8 @@ from politics.worker.attempts import Retry
 from politics.worker.campaign import Announcer
 from politics.worker.cron.agenda import CLOCK_CHECK_SECONDS, TickAgenda
 from politics.worker.cron.job_list import JobListWriter
-from politics.worker.cron.ticks import Tick, TickPolicy
+from politics.worker.cron.policy import TickPolicy
+from politics.worker.cron.ticks import Tick
 from politics.worker.executor import Work, WorkExecutor
 from politics.worker.history.recorder import RunRecorder
 from politics.worker.history.writer import HistoryWriter

@@ -49,8 +49,8 @@ from politics.runtime.validation import (
 from politics.scheduling.dispatcher import Dispatcher, ScheduledJob
 from politics.settings import choose_store, open_store
 from politics.worker.attempts import Retry, read_on_error
+from politics.worker.cron.policy import make_rules
 from politics.worker.cron.schedule import Every, Schedule, Zone, cron_schedule
-from politics.worker.cron.ticks import make_rules
 from politics.worker.leadership import ShadowableProperty, read_leader
 from politics.worker.options import check_handover_options, check_policies, read_flag
 from politics.worker.term import Term

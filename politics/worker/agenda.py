@@ -23,7 +23,9 @@ from politics.worker.run_age import with_run_age
 from politics.worker.slots import Cause, Failures, Slot, Turn, learn, may_be_lost, next_turn, schedule_retry
 from politics.worker.triggers import cancels, number_after_cancel, triggers_after
 
-TRIGGER, CANCEL, VOID = "trigger", "cancel", "void"
+TRIGGER = "trigger"
+CANCEL = "cancel"
+VOID = "void"
 """Keys of a lease record's orders (operator commands), which pass from leader to leader. `politics trigger` and
 `politics cancel` request and stop a run (see `triggers.py`). `politics forget` writes a tick from a wrong clock."""
 ABANDONED = "abandoned"
@@ -161,9 +163,13 @@ class SlotAgenda:
 
     def __init__(self, length: float, policy: LeasePolicy, clock: Clock, *, rerun: bool, sticky: bool) -> None:
         self.keeps_lease = sticky
-        self._length, self._policy, self._clock, self._rerun = length, policy, clock, rerun
+        self._length = length
+        self._policy = policy
+        self._clock = clock
+        self._rerun = rerun
         self._slot: Slot | None = None
-        self._started_ms, self._crashed = 0, False
+        self._started_ms = 0
+        self._crashed = False
 
     def learn(self, view: View, me: str) -> None:
         """Update the current slot from the record."""
@@ -173,39 +179,54 @@ class SlotAgenda:
     def take(self, view: View) -> Assignment:
         """Return a new leader's first slot."""
         lost = may_be_lost(self._slot is not None, view, self._policy, self._clock.now())
-        return self._assign(view.record.orders if view.record else {}, lost=lost, crashed=self._crashed)
+        orders = view.record.orders if view.record else {}
+        return self._assign(orders, lost=lost, crashed=self._crashed)
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:
         """Return the slot that is due."""
         return self._assign(orders, lost=False)
 
     def _assign(self, orders: Mapping[str, Any], *, lost: bool, crashed: bool = False) -> Assignment:
-        paused, now = bool(orders.get(PAUSED)), self._clock.now()
+        now = self._clock.now()
         known = self._slot
+        paused = bool(orders.get(PAUSED))
         triggered = known is not None and triggers_after(orders.get(TRIGGER), known.number)
         canceled = known is not None and cancels(orders.get(CANCEL), known.number)
         turn = next_turn(
             known, self._length, now,
             rerun=self._rerun, lost=lost, crashed=crashed, paused=paused, triggered=triggered, canceled=canceled,
         )  # fmt: skip
-        if known is None or turn.slot.number != known.number:
+
+        is_new_slot = known is None or turn.slot.number != known.number
+        if is_new_slot:
+            # The numbering restarts if the slot is erased, and an old cancel must not stop an unrelated run.
             number = number_after_cancel(orders.get(CANCEL), turn.slot.number)
             turn = replace(turn, slot=replace(turn.slot, number=number))
-        paused &= turn.run and not triggered
-        if paused:
+
+        # A paused group still records each slot as done, so that it stays on its grid.
+        skipped_by_pause = paused and turn.run and not triggered
+        if skipped_by_pause:
             turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
-        dropped = dropped_retry(f"iteration {known.number}", known.attempts, turn.slot.attempts) if known else ()
-        if known and canceled and (dropped or known.number in turn.given_up):
-            dropped = (SkippedWork.canceled(f"iteration {known.number}", {"slot": known.number + 1}),)
-            turn = replace(turn, given_up=tuple(number for number in turn.given_up if number != known.number))
+
+        dropped: tuple[SkippedWork, ...] = ()
         if known:
+            label = f"iteration {known.number}"
+            dropped = dropped_retry(label, known.attempts, turn.slot.attempts)
+            if canceled and (dropped or known.number in turn.given_up):
+                # Report the cancel as the reason, instead of the dropped retry or rerun.
+                dropped = (SkippedWork.canceled(label, {"slot": known.number + 1}),)
+                turn = replace(turn, given_up=tuple(number for number in turn.given_up if number != known.number))
             dropped += repeated_interruptions(known.failures, turn.slot.failures)
-        assignment = _slot_assignment(turn, dropped, paused=paused, lost=lost)
-        return replace(assignment, note=with_run_age(turn.slot.note, now)) if turn.run else assignment
+
+        assignment = _slot_assignment(turn, dropped, paused=skipped_by_pause, lost=lost)
+        if not turn.run:
+            return assignment
+        return replace(assignment, note=with_run_age(turn.slot.note, now))
 
     def begin(self, assignment: Assignment) -> None:
         """Mark the slot as started."""
-        self._slot, self._started_ms = assignment.state, wall_ms()
+        self._slot = assignment.state
+        self._started_ms = wall_ms()
 
     def end(
         self, assignment: Assignment, error: str = "", retry_in: float | None = None, cause: Cause = Cause.ERROR
@@ -220,7 +241,8 @@ class SlotAgenda:
 
     def cancel(self, assignment: Assignment) -> Assignment:
         """Mark the slot as done, without a result."""
-        slot = self._slot = replace(assignment.state, done=True)
+        slot = replace(assignment.state, done=True)
+        self._slot = slot
         return _slot_assignment(Turn(slot, run=False))
 
     def retry(self, assignment: Assignment, error: str, cause: Cause = Cause.ERROR) -> Assignment:
@@ -244,12 +266,15 @@ class SlotAgenda:
     def until_due(self) -> float:
         """Return the seconds until the next slot starts. A rerun may already be past the end of its own slot."""
         remaining = self.seconds_until_next()
-        return remaining if remaining > 0 else remaining % self._length
+        if remaining > 0:
+            return remaining
+        return remaining % self._length
 
 
 def dropped_retry(label: str, before: Attempts, after: Attempts) -> tuple[SkippedWork, ...]:
     """Return a report if a decision has dropped the retry that was pending `before` it."""
-    if not before.retry_ms or after.retry_ms or after.retries > before.retries:
+    has_started = after.retries > before.retries
+    if not before.retry_ms or after.retry_ms or has_started:
         return ()
     return (SkippedWork(f"not retrying {label}: the group is paused, or a later run is due"),)
 
@@ -268,14 +293,18 @@ def repeated_interruptions(before: Failures, after: Failures) -> tuple[SkippedWo
 def _slot_assignment(
     turn: Turn, dropped: tuple[SkippedWork, ...] = (), *, paused: bool = False, lost: bool = False
 ) -> Assignment:
-    number, skipped = turn.slot.number, list(dropped)
+    number = turn.slot.number
+    skipped = list(dropped)
     why = "which may not have run: the store lost its record" if lost else "which may be unfinished"
     skipped += [SkippedWork(f"not rerunning iteration {given_up}, {why}") for given_up in turn.given_up]
-    if failed := turn.failed:
-        label, attempts = f"iteration {failed.number}", failed.attempts
-        skipped.append(SkippedWork.crashed(label, {"slot": failed.number}, attempts.error, attempts.number - 1))
+    if turn.failed:
+        failed = turn.failed
+        last_attempt = failed.attempts.number - 1  # `number` is that of the attempt which will not happen
+        label = f"iteration {failed.number}"
+        skipped.append(SkippedWork.crashed(label, {"slot": failed.number}, failed.attempts.error, last_attempt))
     if turn.skipped:
-        first, last = number - turn.skipped, number - 1
+        first = number - turn.skipped
+        last = number - 1
         missed = f"iterations {first} to {last}" if first < last else f"iteration {last}"
         skipped.append(SkippedWork(f"skipping missed {missed}", {"slot": number, "count": turn.skipped}))
     if paused:
@@ -306,7 +335,10 @@ def tick_ms() -> int:
     """
     wall = wall_ms()
     second = wall // 1000
-    return second * 1000 - 1 if calendar.timegm(time.gmtime()) == second - 1 else wall
+    coarse_second = calendar.timegm(time.gmtime())
+    if coarse_second == second - 1:
+        return second * 1000 - 1
+    return wall
 
 
 def format_instant(instant: int) -> str:

@@ -60,14 +60,13 @@ class Retry:
         if self.max_backoff is not None:
             to_seconds(self.max_backoff, "max_backoff", maximum=YEAR_SECONDS)
         if self.on is not None:
-            classes = tuple(self.on) if isinstance(self.on, tuple | list | set | frozenset) else (self.on,)
-            if not classes or not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
-                raise BadPolicy(f"on must be exception classes, such as (OSError, KeyError), not {self.on!r}")
-            object.__setattr__(self, "on", classes)
+            # Store a tuple, which `isinstance` accepts and which keeps the policy hashable.
+            object.__setattr__(self, "on", _exception_classes(self.on))
 
     def __repr__(self) -> str:
-        values = ((field.name, getattr(self, field.name)) for field in fields(self))
-        return f"{type(self).__name__}({', '.join(f'{name}={value!r}' for name, value in values if value is not None)})"
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        arguments = [f"{name}={value!r}" for name, value in values.items() if value is not None]
+        return f"{type(self).__name__}({', '.join(arguments)})"
 
     def allows_retry(self, attempt: int) -> bool:
         """Return whether another run may follow if this attempt fails."""
@@ -78,6 +77,16 @@ class Retry:
         if not isinstance(self.on, tuple) or isinstance(error, self.on):
             return True
         return isinstance(error, BaseExceptionGroup) and any(map(self.matches, error.exceptions))
+
+
+def _exception_classes(on: object) -> tuple[object, ...]:
+    """Return `Retry.on` as a tuple. Raises `BadPolicy` unless it is one or more exception classes."""
+    classes: tuple[object, ...] = (on,)
+    if isinstance(on, tuple | list | set | frozenset):
+        classes = tuple(on)
+    if not classes or not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+        raise BadPolicy(f"on must be exception classes, such as (OSError, KeyError), not {on!r}")
+    return classes
 
 
 def explain_mismatch(policy: Retry, error: BaseException) -> str:
@@ -101,7 +110,9 @@ Retry.__module__ = "politics"  # the path that pickles use
 
 def read_on_error(on_error: str | Retry) -> bool | Retry:
     """Return the `Retry` policy of an `on_error` setting, or else whether it retries without limit."""
-    return on_error if isinstance(on_error, Retry) else on_error == "retry"
+    if isinstance(on_error, Retry):
+        return on_error
+    return on_error == "retry"
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +145,9 @@ class Attempts:
     @property
     def error(self) -> str:
         """The failure reason for logs, events and `politics status`."""
-        return "its process crashed" + (f" {self.crashes} times" if self.crashes > 1 else "")
+        if self.crashes > 1:
+            return f"its process crashed {self.crashes} times"
+        return "its process crashed"
 
     def after_crash(self) -> "Attempts":
         """Return these attempts plus one crash."""
@@ -154,11 +167,15 @@ class Attempts:
 
     def progress(self, *, running: bool) -> tuple[float, bool]:
         """Return a sort key for the states of one slot or tick. A finished one with no pending retry is final."""
-        return (self.retries if running or self.retry_ms else math.inf), not running
+        is_final = not running and not self.retry_ms
+        if is_final:
+            return math.inf, True
+        return self.retries, not running
 
     def note(self) -> dict[str, Any]:
         """Return the metadata to store; empty on the first attempt."""
-        return {key: value for key in _LIMITS if (value := getattr(self, key))}
+        counts = {key: getattr(self, key) for key in _LIMITS}
+        return {key: count for key, count in counts.items() if count}
 
 
 _LIMITS = {CRASHES: MAX_CRASHES, "errors": MAX_ERRORS, "retries": MAX_RETRIES, "retry_ms": MAX_NUMBER}
@@ -167,8 +184,12 @@ _LIMITS = {CRASHES: MAX_CRASHES, "errors": MAX_ERRORS, "retries": MAX_RETRIES, "
 
 def read_attempts(note: Mapping[str, Any]) -> Attempts:
     """Return the attempts in a record's metadata. An invalid count is read as zero."""
-    values = ((note.get(key), limit) for key, limit in _LIMITS.items())
-    return Attempts(*(value if type(value) is int and 0 < value <= limit else 0 for value, limit in values))
+    counts = {}
+    for key, limit in _LIMITS.items():
+        count = note.get(key)
+        if type(count) is int and 0 < count <= limit:
+            counts[key] = count
+    return Attempts(**counts)
 
 
 def implies_crash(record: Record | None, me: str) -> bool:

@@ -13,8 +13,8 @@ from politics._compat.subclasses import shadowed_settings
 from politics.runtime.ignored_settings import log_warning, snapshot, warn_ignored
 from politics.runtime.validation import check_duration
 from politics.worker.attempts import Retry
+from politics.worker.cron.policy import TickPolicy, make_rules
 from politics.worker.cron.schedule import Zone, cron_schedule, zone_name
-from politics.worker.cron.ticks import TickPolicy, make_rules
 from politics.worker.priority import MAX_PRIORITY
 
 

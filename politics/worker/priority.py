@@ -37,7 +37,8 @@ class Standing:
         priority: the configured priority.
         available_since: since when it has been polling and eligible, on its own clock.
         penalty_runs: how many runs must succeed elsewhere before its priority counts again.
-        last_success: the group's last successful run as of the previous poll, or None before the first poll.
+        last_success: when the group's last successful run started, in Unix milliseconds, as of the previous poll. It is
+            0 if none is recorded, and None if this worker has not polled since it started or last ran the job.
     """
 
     priority: int
@@ -52,13 +53,25 @@ class Standing:
 
     def after_poll(self, record: Record | None, now: float) -> "Standing":
         """Return the standing after an eligible worker has read `record`."""
-        success = (read_success(record.note) if record else 0) or self.last_success or 0
-        succeeded = self.last_success not in (None, success)
-        return Standing(self.priority, min(self.available_since, now), max(0, self.penalty_runs - succeeded), success)
+        recorded_ms = read_success(record.note) if record else 0
+        # A store that has lost the record must not look like a new success, so keep the time that we knew.
+        success_ms = recorded_ms or self.last_success or 0
+
+        # The first poll only sets the baseline: the success that it finds may precede this worker's failure.
+        is_first_poll = self.last_success is None
+        another_run_succeeded = not is_first_poll and success_ms != self.last_success
+        penalty_runs = self.penalty_runs
+        if another_run_succeeded and penalty_runs > 0:
+            penalty_runs -= 1
+
+        available_since = min(self.available_since, now)
+        return replace(self, available_since=available_since, penalty_runs=penalty_runs, last_success=success_ms)
 
     def after_run(self, failures: int) -> "Standing":
         """Return the standing after a run that left this worker with this many consecutive failures."""
-        penalty_runs = min(2**failures, MAX_PENALTY_RUNS) if failures else 0
+        penalty_runs = 0
+        if failures:
+            penalty_runs = min(2**failures, MAX_PENALTY_RUNS)
         return replace(self, penalty_runs=penalty_runs, last_success=None)
 
     def after_absence(self) -> "Standing":
@@ -113,7 +126,13 @@ def takeover_delay(standing: Standing, record: Record | None, backoff: float, *,
         poll: a standby's poll interval in seconds.
         longest: the longest head start in seconds.
     """
-    bid = read_bid(record.orders, record.fence) if record and record.state is State.OPEN else 0
+    if record is None or record.state is not State.OPEN:
+        return backoff  # a failover must not wait for a bidder, which may have died with the leader
+    bid = read_bid(record.orders, record.fence)
     if bid > standing.rank:
-        return max(backoff, min(HEAD_START_POLLS * poll, longest))
-    return 0.0 if bid and bid == standing.rank else backoff
+        head_start = min(HEAD_START_POLLS * poll, longest)
+        return max(backoff, head_start)
+    is_bidder = bid > 0 and bid == standing.rank
+    if is_bidder:
+        return 0.0
+    return backoff

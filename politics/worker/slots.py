@@ -25,8 +25,13 @@ from election.record import Record, State
 from election.rules import View, is_own_takeover
 from politics.worker.attempts import Attempts, read_attempts
 
-RUNNING, DONE = "running", "done"
-FAILURES, ERROR, CAUSE, INTERRUPTIONS, DROPPED = "failures", "error", "cause", "interruptions", "dropped"
+RUNNING = "running"
+DONE = "done"
+FAILURES = "failures"
+ERROR = "error"
+CAUSE = "cause"
+INTERRUPTIONS = "interruptions"
+DROPPED = "dropped"
 """The metadata keys for `Failures`. Ticks use them too."""
 SUCCEEDED = "ok_ms"
 """The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
@@ -129,7 +134,9 @@ class Slot:
     @property
     def retry_at(self) -> float:
         """When the pending retry is due; infinite if there is none."""
-        return self.ends - self.attempts.retry_ms / 1000 if self.attempts.retry_ms else math.inf
+        if not self.attempts.retry_ms:
+            return math.inf
+        return self.ends - self.attempts.retry_ms / 1000
 
     @property
     def progress(self) -> tuple[float, bool]:
@@ -170,7 +177,9 @@ def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot |
     The slot always ends within `length` seconds. Otherwise one forged record could make every leader wait forever while
     appearing healthy.
     """
-    number, work, left_ms = note.get("slot"), note.get("work"), note.get("left_ms")
+    number = note.get("slot")
+    work = note.get("work")
+    left_ms = note.get("left_ms")
     if type(number) is not int or type(left_ms) is not int or work not in (RUNNING, DONE):
         return None
     if not 0 <= number <= MAX_SLOT_NUMBER or abs(left_ms) > MAX_SLOT_NUMBER:  # forged, and may overflow a float
@@ -187,7 +196,9 @@ def success_note(succeeded: int) -> dict[str, Any]:
 def read_success(note: Mapping[str, Any]) -> int:
     """Return when the last successful run started, in milliseconds since 1970; 0 if none is recorded."""
     started = note.get(SUCCEEDED)
-    return started if type(started) is int and 0 < started < FAR_MS else 0
+    if type(started) is int and 0 < started < FAR_MS:
+        return started
+    return 0
 
 
 def count_crash(attempts: Attempts, failures: Failures, *, rerun: bool) -> tuple[Attempts, Failures]:
@@ -217,12 +228,17 @@ def read_failures(note: Mapping[str, Any]) -> Failures:
 def _read_cause(note: Mapping[str, Any], error: str) -> Cause:
     if error and note.get(CAUSE) in (Cause.EXIT, Cause.CRASH):
         return Cause(note[CAUSE])
-    return next((cause for start, cause in _CAUSES_BEFORE_0_5.items() if error.startswith(start)), Cause.ERROR)
+    for start, cause in _CAUSES_BEFORE_0_5.items():
+        if error.startswith(start):
+            return cause
+    return Cause.ERROR
 
 
 def _read_count(note: Mapping[str, Any], key: str, limit: int) -> int:
     count = note.get(key)
-    return count if type(count) is int and 0 < count <= limit else 0
+    if type(count) is int and 0 < count <= limit:
+        return count
+    return 0
 
 
 def first_line(error: str, max_bytes: int) -> str:
@@ -240,7 +256,9 @@ def merge(known: Slot | None, seen: Slot | None) -> Slot | None:
     """Combine the known slot with a newly read one. The new one wins, but a finished attempt never restarts."""
     if known is None or seen is None or known.number != seen.number:
         return seen or known
-    return replace(seen if seen.progress >= known.progress else known, ends=min(known.ends, seen.ends))
+    later = seen if seen.progress >= known.progress else known
+    # An estimate of the end is never early, so the earliest is the best.
+    return replace(later, ends=min(known.ends, seen.ends))
 
 
 def learn(known: Slot | None, view: View, me: str, length: float) -> Slot | None:
@@ -302,31 +320,30 @@ def next_turn(
     """
     if known is None:
         return Turn(Slot(1, now + length), run=True, takeover=lost)
-    given_up: tuple[int, ...] = ()
-    failed, may_rerun = None, rerun and not paused and not canceled
+    last = known
     if canceled:
-        known = replace(known, attempts=known.attempts.with_retry(0))
-    if not known.done:
-        if crashed:
-            attempts, failures = count_crash(known.attempts, known.failures, rerun=may_rerun)
-            known = replace(known, attempts=attempts, failures=failures)
-        elif not canceled:
-            known = replace(known, failures=known.failures.after_interruption())
-        if known.attempts.exhausted:
-            failed = known
+        last = replace(last, attempts=last.attempts.with_retry(0))
+
+    # 1. Rerun an interrupted slot, or give it up.
+    given_up: tuple[int, ...] = ()
+    failed = None
+    if not last.done:
+        may_rerun = rerun and not paused and not canceled
+        interrupted = _count_interruption(last, crashed=crashed, canceled=canceled, rerun=may_rerun)
+        if interrupted.attempts.exhausted:
+            failed = interrupted
         elif may_rerun:
-            return Turn(known, run=True, takeover=True)
+            return Turn(interrupted, run=True, takeover=True)
         else:
-            given_up = (known.number,)
-        known = replace(known, done=True)
-    if now < known.ends and not triggered:
-        return replace(_retry_if_due(known, now, paused=paused), given_up=given_up, failed=failed)
-    passed = int((now - known.ends) // length) + 1 if now >= known.ends else 0
-    skipped = max(0, passed - 1)
-    number, ends = known.number + 1 + skipped, known.ends + passed * length
-    slot = Slot(number, ends, failures=known.failures, succeeded=known.succeeded)
-    if slot.number > MAX_SLOT_NUMBER:
-        slot, skipped = replace(slot, number=1), 0
+            given_up = (interrupted.number,)
+        last = replace(interrupted, done=True)
+
+    # 2. Until the slot ends, only its retry or a trigger can run.
+    if now < last.ends and not triggered:
+        return replace(_retry_if_due(last, now, paused=paused), given_up=given_up, failed=failed)
+
+    # 3. Start the current slot, unless a lost leader may have started it and it must not run twice.
+    slot, skipped = _current_slot(last, length, now)
     if lost and not rerun:
         given_up = (*given_up, slot.number)
         if not paused:  # it would have been skipped anyway
@@ -335,9 +352,34 @@ def next_turn(
     return Turn(slot, run=True, takeover=lost, skipped=skipped, given_up=given_up, failed=failed)
 
 
+def _count_interruption(slot: Slot, *, crashed: bool, canceled: bool, rerun: bool) -> Slot:
+    """Return an unfinished slot with its crash or interruption counted. A cancel is neither."""
+    if crashed:
+        attempts, failures = count_crash(slot.attempts, slot.failures, rerun=rerun)
+        return replace(slot, attempts=attempts, failures=failures)
+    if canceled:
+        return slot
+    return replace(slot, failures=slot.failures.after_interruption())
+
+
+def _current_slot(last: Slot, length: float, now: float) -> tuple[Slot, int]:
+    """Return the slot that starts at `now`, and how many have passed without a run since `last`."""
+    skipped = 0
+    ends = last.ends  # a triggered slot shares the end of `last`, so the grid does not shift
+    if now >= last.ends:
+        skipped = int((now - last.ends) // length)
+        ends += (skipped + 1) * length
+    number = last.number + skipped + 1
+    if number > MAX_SLOT_NUMBER:
+        number = 1
+        skipped = 0
+    return Slot(number, ends, failures=last.failures, succeeded=last.succeeded), skipped
+
+
 def schedule_retry(slot: Slot, at: float) -> Slot:
     """Return a failed slot with a retry that is due at `at`, unless the next slot comes first."""
-    return replace(slot, attempts=slot.attempts.with_retry(max(0, int((slot.ends - at) * 1000))))
+    before_end_ms = max(0, int((slot.ends - at) * 1000))  # 0 means no retry
+    return replace(slot, attempts=slot.attempts.with_retry(before_end_ms))
 
 
 def _retry_if_due(slot: Slot, now: float, *, paused: bool) -> Turn:
@@ -369,14 +411,17 @@ class Rivals:
         """Note who wrote the current record."""
         key = record.key if record else None
         if not self.polled:
-            self.polled, self.first = True, key
+            self.polled = True
+            self.first = key
         elif record and record.holder != self.me and key != self.first:
-            self.seen, self.slots_alone = True, 0
+            self.seen = True
+            self.slots_alone = 0
 
     def may_exist(self, *, has_peers: bool) -> bool:
         """Count one more slot of ours, and return whether to yield after it."""
         self.slots_alone += 1
         if self.slots_alone >= MAX_SLOTS_WITHOUT_YIELDING:
-            self.seen, self.slots_alone = False, 0
+            self.seen = False
+            self.slots_alone = 0
             return True
         return has_peers or self.seen

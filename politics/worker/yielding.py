@@ -36,16 +36,23 @@ class Health:
     @property
     def penalty(self) -> int:
         """The failures that count against this worker. An `on_elected` that raises counts as enough to yield."""
-        return max(self.failures, FAILURES_BEFORE_YIELDING if self.hook_error else 0)
+        if self.hook_error:
+            return max(self.failures, FAILURES_BEFORE_YIELDING)
+        return self.failures
 
     def after_election(self, hook_error: str) -> "Health":
         """Return the health after `on_elected` has failed with `hook_error`, or succeeded if it is empty."""
-        return replace(self, hook_error=hook_error, hook_failures=self.hook_failures + 1 if hook_error else 0)
+        if not hook_error:
+            return replace(self, hook_error="", hook_failures=0)
+        return replace(self, hook_error=hook_error, hook_failures=self.hook_failures + 1)
 
     def after_run(self, *, done: bool, failed: bool) -> "Health":
         """Return the health after a run. One that is neither `done` nor `failed` was interrupted."""
-        failures = self.failures + 1 if failed else 0 if done else self.failures
-        return replace(self, failures=failures, will_rerun=failed and not done)
+        if failed:
+            return replace(self, failures=self.failures + 1, will_rerun=not done)
+        if done:
+            return replace(self, failures=0, will_rerun=False)
+        return replace(self, will_rerun=False)  # an interruption says nothing about this host
 
 
 class Waits(NamedTuple):
@@ -71,7 +78,10 @@ def should_yield(failures: int, *, rivals: bool) -> bool:
 
     With no known `rivals` it yields only after 4, 8, 16, ... failures, and continues if no other worker takes over.
     """
-    return failures >= FAILURES_BEFORE_YIELDING and (rivals or failures & (failures - 1) == 0)
+    if failures < FAILURES_BEFORE_YIELDING:
+        return False
+    is_power_of_two = failures.bit_count() == 1
+    return rivals or is_power_of_two
 
 
 def waits_after_term(health: Health, policy: LeasePolicy, length: float, *, rivals: bool, jitter: float) -> Waits:
@@ -85,12 +95,15 @@ def waits_after_term(health: Health, policy: LeasePolicy, length: float, *, riva
         jitter: a random number in [0, 1).
     """
     poll = policy.poll
-    pause = min(1.2 * poll, length / 4) if rivals else 0.0  # each iteration is a new race, so let standbys poll first
+    pause = 0.0
+    if rivals:  # each iteration is a new race, so let standbys poll first
+        pause = min(1.2 * poll, length / 4)
     if health.will_rerun:
         pause += rerun_pause(health.failures, jitter, poll=poll, longest=max(poll, length))
+    head_start = 0.0
     if health.hook_error or should_yield(health.failures, rivals=rivals):
-        return Waits(pause, failure_backoff(health.penalty, poll=poll, longest=min(policy.ttl, length) / 2))
-    return Waits(pause, 0.0)
+        head_start = failure_backoff(health.penalty, poll=poll, longest=min(policy.ttl, length) / 2)
+    return Waits(pause, head_start)
 
 
 def rerun_pause(failures: int, jitter: float, *, poll: float, longest: float = MAX_RETRY_PAUSE_SECONDS) -> float:
@@ -111,4 +124,5 @@ def failure_backoff(failures: int, *, poll: float, longest: float) -> float:
     """
     if failures < FAILURES_BEFORE_YIELDING:
         return 0.0
-    return min(longest, 4 * poll * 2.0 ** min(failures - FAILURES_BEFORE_YIELDING, 10))
+    doublings = min(failures - FAILURES_BEFORE_YIELDING, 10)  # bounded, or the power would overflow
+    return min(longest, 4 * poll * 2.0**doublings)

@@ -9,14 +9,19 @@ from election import LeaseTerm
 from election.cell import LeaseCell
 from election.record import Record, State
 from politics.worker.agenda import Assignment
-from politics.worker.cron import ticks
+from politics.worker.cron import catch_up, ticks
 from politics.worker.cron.agenda import TickAgenda, TickNote
-from politics.worker.cron.ticks import RAN, RUNNING, Tick, TickPolicy, TickTurn
+from politics.worker.cron.policy import TickPolicy
+from politics.worker.cron.ticks import RAN, RUNNING, Situation, Tick, TickTurn
 from politics.worker.iteration import IterationRunner
 from tests.simulation.breakages import LONG_SECONDS, SHORT_SECONDS, Breakage
 from tests.simulation.ticks import LOSSLESS_TICK_FAULTS, TICK_FAULTS, ScheduleChangeWorld, TickWorld
 
-_note, _next_turn, _ended, _choose, _record = Tick.note, ticks.next_turn, ticks.ended, ticks._choose, LeaseCell.record
+_note = Tick.note
+_next_turn = ticks.next_turn
+_ended = ticks.ended
+_choose = catch_up.choose
+_record = LeaseCell.record
 _end = TickAgenda.end
 
 
@@ -28,14 +33,14 @@ def own_clock(known: Tick | None, _seen: Tick | None, _wall: int) -> Tick | None
     return known
 
 
-def watermark_follows_clock(known: Tick | None, rules: TickPolicy, wall: int, **more: Any) -> TickTurn:
+def watermark_follows_clock(known: Tick | None, rules: TickPolicy, wall: int, situation: Situation) -> TickTurn:
     if known and known.work != RUNNING:
         known = replace(known, at=min(known.at, wall), through=min(known.through, wall))
-    return _next_turn(known, rules, wall, **more)
+    return _next_turn(known, rules, wall, situation)
 
 
-def without_doubt(known: Tick | None, rules: TickPolicy, wall: int, *, lost: bool, **more: Any) -> TickTurn:
-    return _next_turn(known, rules, wall, lost=False, **more)
+def without_doubt(known: Tick | None, rules: TickPolicy, wall: int, situation: Situation) -> TickTurn:
+    return _next_turn(known, rules, wall, replace(situation, lost=False))
 
 
 def backfills_new_schedule(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple[Tick, TickPolicy]:
@@ -159,7 +164,7 @@ CAUGHT = (
     tick_breakage(
         "a tick that a lost leader may have started is rerun although reruns are disabled",
         50_000,
-        (ticks, "_choose", reruns_in_doubt_tick),
+        (catch_up, "choose", reruns_in_doubt_tick),
         first=75,
         kinds=("flush", "flush", "kill", "kill"),
     ),

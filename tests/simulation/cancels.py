@@ -94,10 +94,16 @@ class TickCancelWorld(CanceledRuns, TickRetryWorld):
 
 
 _tick_turn, _slot_turn = ticks.next_turn, slots.next_turn
+
+
+def ignores_the_cancel(known, rules, wall, situation):
+    return _tick_turn(known, rules, wall, replace(situation, canceled=False))
+
+
 HITS_LATER_RUNS = (politics.worker.iteration, "cancels", lambda command, _run: command is not None)
 BROKEN_RULES = {
     TickCancelWorld: {
-        "a canceled tick runs again": (ticks, "next_turn", lambda *a, **k: _tick_turn(*a, **k | {"canceled": False})),
+        "a canceled tick runs again": (ticks, "next_turn", ignores_the_cancel),
         "a cancel stops a later tick": HITS_LATER_RUNS,
     },
     SlotCancelWorld: {

@@ -132,12 +132,14 @@ class MaintenanceWorld(TickWorld):
 _next_turn = ticks.next_turn
 
 
-def reruns_during_a_pause(known: ticks.Tick | None, *args: Any, paused: bool, **more: Any) -> ticks.TickTurn:
-    return _next_turn(known, *args, paused=paused and not (known and known.work == ticks.RUNNING), **more)
+def reruns_during_a_pause(known: ticks.Tick | None, rules: Any, wall: int, situation: Any) -> ticks.TickTurn:
+    if known and known.work == ticks.RUNNING:
+        situation = replace(situation, paused=False)
+    return _next_turn(known, rules, wall, situation)
 
 
-def ignores_the_resume(*args: Any, resumed: int, **more: Any) -> ticks.TickTurn:
-    return _next_turn(*args, **more)
+def ignores_the_resume(known: ticks.Tick | None, rules: Any, wall: int, situation: Any) -> ticks.TickTurn:
+    return _next_turn(known, rules, wall, replace(situation, resumed=0))
 
 
 CAUGHT = (

@@ -14,8 +14,8 @@ from election.renewer import LeaseRenewer
 from politics import Term
 from politics.scheduling.dispatcher import Dispatcher, ScheduledJob
 from politics.scheduling.isolation import CRASHES_BEFORE_SUSPECT, must_wait
+from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Every
-from politics.worker.cron.ticks import TickPolicy
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import DRIFT, TTL
 from tests.simulation.threads import Process, SimClock, Threading, simulate

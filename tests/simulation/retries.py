@@ -155,10 +155,10 @@ def unmarked_slot(*args: Any, **more: Any) -> slots.Turn:
 def retries_at(when):
     """Return a `next_turn` that starts a pending retry whenever `when(retry_ms, wall)` is true."""
 
-    def next_turn(known, rules, wall, **more):
+    def next_turn(known, rules, wall, situation):
         if known and known.attempts.retry_ms and when(known.attempts.retry_ms, wall):
             return ticks._retry(rules.follow(known), paused=False)
-        return _tick_turn(known, rules, wall, **more)
+        return _tick_turn(known, rules, wall, situation)
 
     return next_turn
 

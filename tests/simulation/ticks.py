@@ -34,8 +34,9 @@ from election.cell import write_orders
 from election.events import EventKind
 from election.record import Record, State
 from politics.worker.agenda import PAUSED, TRIGGER
+from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Every
-from politics.worker.cron.ticks import FAILED, NONE, RAN, RUNNING, SKIP_REASONS, Tick, TickPolicy, read_note
+from politics.worker.cron.ticks import FAILED, NONE, RAN, RUNNING, SKIP_REASONS, Tick, read_note
 from tests.simulation import threads
 from tests.simulation.store import TTL, DirectRegister
 from tests.simulation.threads import Process, simulate

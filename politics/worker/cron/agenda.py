@@ -27,6 +27,8 @@ from politics.worker.agenda import (
 )
 from politics.worker.attempts import MAX_CRASHES, implies_crash
 from politics.worker.cron import ticks
+from politics.worker.cron.catch_up import MAX_CATCH_UP_TICKS
+from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import to_datetime
 from politics.worker.cron.state import SKIP_REASONS
 from politics.worker.run_age import run_age_note
@@ -45,7 +47,7 @@ SKIP_MESSAGES = {
     SKIP_REASONS["deadline"]: "the deadline has passed",
     SKIP_REASONS["missed"]: 'missed (catch_up="skip")',
     SKIP_REASONS["later"]: 'missed (catch_up="latest")',
-    SKIP_REASONS["many"]: f'missed (catch_up="all" runs only the last {ticks.MAX_CATCH_UP_TICKS})',
+    SKIP_REASONS["many"]: f'missed (catch_up="all" runs only the last {MAX_CATCH_UP_TICKS})',
 }
 """An event's `reason` -> how the log and the run history explain the skip."""
 
@@ -66,22 +68,28 @@ class TickAgenda:
 
     def __init__(
         self,
-        rules: ticks.TickPolicy,
+        rules: TickPolicy,
         policy: LeasePolicy,
         clock: Clock,
         remembers: Callable[[float], bool] = lambda _seconds: True,
         store: str = "",
     ) -> None:
-        self._rules, self._policy, self._clock, self._remembers = rules, policy, clock, remembers
+        self._rules = rules
+        self._policy = policy
+        self._clock = clock
+        self._remembers = remembers
         self._store = store
         self._tick: ticks.Tick | None = None
-        self._started_ms, self._crashed = 0, False
+        self._started_ms = 0
+        self._crashed = False
         self._since = clock.now()
         """When the current version of the record was first seen."""
         self._released_ms: int | None = None
         """When the lease of the previous leader ended or will end, on that leader's wall clock."""
-        self._resume_command = self._resumed_ms = 0
-        """The last `RESUMED` command, and the time that it stands for."""
+        self._resume_command = 0
+        """The last `RESUMED` command."""
+        self._resumed_ms = 0
+        """The time that this command stands for."""
         self._schedule_recorded = False
         """Whether the record has shown our schedule's next tick since this process started."""
         self._clock_error = LogThrottle(log, clock)
@@ -94,13 +102,15 @@ class TickAgenda:
             self._tick = ticks.merge(self._tick, ticks.read_note(view.record.note), tick_ms())
             self._released_ms = _lease_end_ms(view.record)
             self._note_resume(view.record.orders)
-        self._since, self._crashed = view.since, implies_crash(view.record, me)
+        self._since = view.since
+        self._crashed = implies_crash(view.record, me)
 
     def _note_resume(self, orders: Mapping[str, Any]) -> None:
         """Note when the last pause ended. That was no later than now, even if the operator's clock is fast."""
         command = orders.get(RESUMED)
         if type(command) is int and command != self._resume_command:
-            self._resume_command, self._resumed_ms = command, min(command, tick_ms())
+            self._resume_command = command
+            self._resumed_ms = min(command, tick_ms())
 
     def take(self, view: View) -> Assignment:
         """Return the tick that is due, if any.
@@ -108,46 +118,72 @@ class TickAgenda:
         Raises:
             StoreUnavailable: the store is unreachable.
         """
-        known = self._tick is not None
-        lost = may_be_lost(known, view, self._policy, self._clock.now())
-        if not (known or lost) and (view.record is None or view.record.state is State.VACANT):
-            # A store that has kept its data for one lease proves that there is no leader. But an earlier leader with a
-            # fast clock may have started our next tick before that, so we require another minute.
-            lost = not self._remembers(self._policy.distrusted(self._policy.ttl + ticks.DOUBT_MS / 1000))
-        assignment = self._assign(view.record.orders if view.record else {}, lost=lost, crashed=self._crashed)
-        recorded = ticks.read_note(view.record.note) if view.record else None
-        # The record says that all processes announce themselves, but this one does not. Correct it, or monitoring
-        # would report the group as stopped while this process runs.
-        wrong_owner = recorded is not None and recorded.owner > 0 and not self._rules.owner
-        if wrong_owner or ticks.is_unrecorded(self._tick, recorded):
+        orders = view.record.orders if view.record else {}
+        assignment = self._assign(orders, lost=self._may_be_lost(view), crashed=self._crashed)
+        if self._needs_correction(view.record):
             return replace(assignment, needs_write=True)
         # Each process records a changed schedule only once. Otherwise old and new processes would overwrite each other
         # for as long as both run.
-        if self._schedule_recorded or self._tick is None or self._tick.following in (None, assignment.state.following):
-            self._schedule_recorded |= self._tick is not None
+        if self._schedule_recorded or self._tick is None:
+            return assignment
+        if self._tick.following in (None, assignment.state.following):
+            self._schedule_recorded = True
             return assignment
         return replace(assignment, needs_write=True)
+
+    def _may_be_lost(self, view: View) -> bool:
+        """Return whether a leader may have started ticks, and then been lost together with its record."""
+        knows_a_tick = self._tick is not None
+        if may_be_lost(knows_a_tick, view, self._policy, self._clock.now()):
+            return True
+        is_empty = view.record is None or view.record.state is State.VACANT
+        if knows_a_tick or not is_empty:
+            return False
+        # A store that has kept its data for one lease proves that there is no leader. But an earlier leader with a
+        # fast clock may have started our next tick before that, so we require another minute.
+        return not self._remembers(self._policy.distrusted(self._policy.ttl + ticks.DOUBT_MS / 1000))
+
+    def _needs_correction(self, record: Record | None) -> bool:
+        """Return whether the record says something that this process knows to be wrong."""
+        if record is None:
+            return False
+        recorded = ticks.read_note(record.note)
+        # The record says that all processes announce themselves, but this one does not. Monitoring would report the
+        # group as stopped while this process runs.
+        wrong_owner = recorded is not None and recorded.owner > 0 and not self._rules.owner
+        return wrong_owner or ticks.is_unrecorded(self._tick, recorded)
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:
         """Return the tick that is due, if any."""
         return self._assign(orders, lost=False)
 
     def _assign(self, orders: Mapping[str, Any], *, lost: bool, crashed: bool = False) -> Assignment:
-        paused, (trigger, backfill) = bool(orders.get(PAUSED)), read_tick_trigger(orders.get(TRIGGER))
         self._note_resume(orders)
-        wall, since = tick_ms(), self._seen_at()
+        wall = tick_ms()
+        since = self._seen_at()
         if self._tick and ticks.is_void(self._tick, orders.get(VOID), wall):
-            self._tick, lost = None, True
+            self._tick = None
+            lost = True
         self.check_clock()
+
         known = self._tick
+        trigger, backfill = read_tick_trigger(orders.get(TRIGGER))
         canceled = known is not None and cancels(orders.get(CANCEL), known.at)
-        turn = ticks.next_turn(
-            known, self._rules, wall,
-            since=since, lost=lost, crashed=crashed, trigger=trigger, backfill=backfill,
-            paused=paused, resumed=self._resumed_ms, released=self._released_ms, canceled=canceled,
-        )  # fmt: skip
+        situation = ticks.Situation(
+            since=since,
+            lost=lost,
+            crashed=crashed,
+            released=self._released_ms,
+            paused=bool(orders.get(PAUSED)),
+            resumed=self._resumed_ms,
+            trigger=trigger,
+            backfill=backfill,
+            canceled=canceled,
+        )
+        turn = ticks.next_turn(known, self._rules, wall, situation)
         if known is None:
             return _tick_assignment(turn, now=self._clock.now())
+
         name = format_instant(known.term_tick)
         dropped = dropped_retry(f"tick {name}", known.attempts, turn.tick.attempts)
         if dropped and canceled:
@@ -161,21 +197,28 @@ class TickAgenda:
 
     def check_clock(self) -> None:
         """Log an error, at most once a minute, while the recorded tick is ahead of our clock."""
-        ahead = ticks.tick_lead_ms(self._tick, tick_ms())
-        if not ahead:
+        ahead_ms = ticks.tick_lead_ms(self._tick, tick_ms())
+        if self._tick is None or not ahead_ms:
             self._clock_error.clear()
-        elif self._tick and self._clock_error.due(name := format_instant(self._tick.passed)):
-            hint = "This host's clock has not been set since boot; run NTP"
-            if tick_ms() >= ticks.EARLIEST_VALID_CLOCK_MS:
-                store = f" --store {shlex.quote(self._store)}" if self._store else ""
-                command = f"politics forget {shlex.quote(self._rules.group)}{store}"
-                hint = f"Check the clocks of all hosts in the group. If the record is wrong, run `{command}`"
+            return
+        name = format_instant(self._tick.passed)
+        if self._clock_error.due(name):
             message = "%s: recorded tick %s is %.0f s ahead of this host's clock, so nothing runs until then. %s"
-            log.error(message, self._rules.group, name, ahead / 1000, hint)
+            log.error(message, self._rules.group, name, ahead_ms / 1000, self._clock_advice())
+
+    def _clock_advice(self) -> str:
+        if tick_ms() < ticks.EARLIEST_VALID_CLOCK_MS:
+            return "This host's clock has not been set since boot; run NTP"
+        command = f"politics forget {shlex.quote(self._rules.group)}"
+        if self._store:
+            command += f" --store {shlex.quote(self._store)}"
+        return f"Check the clocks of all hosts in the group. If the record is wrong, run `{command}`"
 
     def begin(self, assignment: Assignment) -> None:
         """Mark the tick as started."""
-        self._tick, self._started_ms, self._schedule_recorded = replace(assignment.state, skipped=()), tick_ms(), True
+        self._tick = replace(assignment.state, skipped=())
+        self._started_ms = tick_ms()
+        self._schedule_recorded = True
         if isinstance(assignment.note, TickNote):
             assignment.note.reported = True
 
@@ -195,7 +238,8 @@ class TickAgenda:
 
     def cancel(self, assignment: Assignment) -> Assignment:
         """Mark the tick as interrupted, with no rerun, and skip the ticks that fired while it ran."""
-        tick = self._tick = replace(assignment.state, work=ticks.INTERRUPTED, skipped=())
+        tick = replace(assignment.state, work=ticks.INTERRUPTED, skipped=())
+        self._tick = tick
         return _tick_assignment(ticks.ended(tick, tick.work, self._rules, self._started_ms, tick_ms()))
 
     def retry(self, assignment: Assignment, error: str, cause: Cause = Cause.ERROR) -> Assignment:
@@ -206,18 +250,26 @@ class TickAgenda:
 
     def due(self, after: int = 0) -> int | None:
         """Return when the first tick or retry later than `after` is due, in Unix milliseconds, or None."""
-        known, rules = self._tick, self._rules
-        if known:
-            known, rules = ticks.after_change(known, rules, tick_ms(), self._seen_at())
-        following = rules.following(max(after, known.passed if known else 0))
-        times = [known.attempts.retry_ms] if known and known.attempts.retry_ms > after else []
-        return min(times if following is None else [*times, rules.due(following)], default=None)
+        rules = self._rules
+        accounted_for = 0
+        times = []
+        if self._tick:
+            known, rules = ticks.after_change(self._tick, rules, tick_ms(), self._seen_at())
+            accounted_for = known.passed
+            if known.attempts.retry_ms > after:
+                times.append(known.attempts.retry_ms)
+        following = rules.following(max(after, accounted_for))
+        if following is not None:
+            times.append(rules.due(following))
+        return min(times, default=None)
 
     def seconds_until_next(self) -> float:
         """Return the seconds until the next tick or the next clock check, whichever is sooner."""
         assert self._tick is not None
         remaining = ticks.wait(self._tick, self._rules, tick_ms())
-        return CLOCK_CHECK_SECONDS if remaining is None else min(CLOCK_CHECK_SECONDS, remaining / 1000)
+        if remaining is None:
+            return CLOCK_CHECK_SECONDS
+        return min(CLOCK_CHECK_SECONDS, remaining / 1000)
 
     def is_triggered(self, orders: Mapping[str, Any]) -> bool:
         """Return False: the next clock check finds a trigger."""
@@ -227,7 +279,9 @@ class TickAgenda:
         """Return the seconds until the next tick."""
         wall = tick_ms()
         due = self.due(wall)
-        return math.inf if due is None else max(0.0, (due - wall) / 1000)
+        if due is None:
+            return math.inf
+        return max(0.0, (due - wall) / 1000)
 
 
 class TickNote:
@@ -238,7 +292,9 @@ class TickNote:
     """
 
     def __init__(self, turn: ticks.TickTurn, decided_at: float) -> None:
-        self._turn, self._decided_at, self.reported = turn, decided_at, False
+        self._turn = turn
+        self._decided_at = decided_at
+        self.reported = False
 
     def __call__(self, now: float) -> Mapping[str, Any]:
         note = self._turn.note(reported=self.reported)
@@ -262,18 +318,20 @@ def _tick_assignment(
 ) -> Assignment:
     """Return the assignment for a decision. If the job is to run, it starts at `now` on the candidate's clock."""
     tick = turn.tick
-    name = format_instant(tick.term_tick)
-    run_label = f"tick {name}" if tick.backfill is None else f"backfill of tick {name}"
-    idle_label = f"next tick {format_instant(tick.following)}" if tick.following else "no tick"
+    event_fields = {}
+    scheduled = None
+    if turn.run:
+        event_fields["tick"] = format_instant(tick.term_tick)
+        scheduled = to_datetime(tick.term_tick)
     return Assignment(
         number=tick.term_tick,
-        label=run_label if turn.run else idle_label,
-        event_fields={"tick": name} if turn.run else {},
+        label=_label(turn),
+        event_fields=event_fields,
         note=TickNote(turn, now),
         needs_write=turn.needs_write,
         run=turn.run,
         takeover=turn.takeover,
-        tick=to_datetime(tick.term_tick) if turn.run else None,
+        tick=scheduled,
         skipped=(*dropped, *(_skipped_work(skip, known, canceled) for skip in tick.skipped)),
         state=tick,
         attempt=tick.attempts.number,
@@ -283,15 +341,35 @@ def _tick_assignment(
     )
 
 
+def _label(turn: ticks.TickTurn) -> str:
+    """Return what the log calls the run that starts, or else the tick that the leader waits for."""
+    tick = turn.tick
+    if turn.run and tick.backfill is not None:
+        return f"backfill of tick {format_instant(tick.backfill)}"
+    if turn.run:
+        return f"tick {format_instant(tick.at)}"
+    if tick.following:
+        return f"next tick {format_instant(tick.following)}"
+    return "no tick"
+
+
 def _skipped_work(skip: ticks.Skip, known: ticks.Tick | None, canceled: bool) -> SkippedWork:
     """Return the report for a skip. `known` is the tick before the decision, which may have been `canceled`."""
-    last, reason = format_instant(skip.last), SKIP_REASONS[skip.reason]
+    last = format_instant(skip.last)
+    reason = SKIP_REASONS[skip.reason]
     fields = {"tick": last, "takeover": skip.again or None}
     if skip.reason == "crashed":
-        attempt = known.attempts.number if known and not skip.again else MAX_CRASHES
+        attempt = MAX_CRASHES  # a skip that is read from the record does not say how many attempts there were
+        if known and not skip.again:
+            attempt = known.attempts.number
         return SkippedWork.crashed(f"tick {last}", fields, reason, attempt)
     if known and canceled and (skip.last, skip.reason) == (known.at, "interrupted"):
         return SkippedWork.canceled(f"tick {last}", fields)
-    which = f"tick {last}" if skip.count == 1 else f"{'many' if skip.count is None else skip.count} ticks up to {last}"
+    if skip.count == 1:
+        which = f"tick {last}"
+    elif skip.count is None:
+        which = f"many ticks up to {last}"
+    else:
+        which = f"{skip.count} ticks up to {last}"
     explanation = SKIP_MESSAGES.get(reason, reason)
     return SkippedWork(f"skipping {which}: {explanation}", {**fields, "count": skip.count, "reason": reason})

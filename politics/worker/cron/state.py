@@ -9,7 +9,12 @@ from politics.worker.cron.schedule import YEAR_9999_MS
 from politics.worker.slots import FAILURES, Cause, Failures, read_failures, read_success, success_note
 from politics.worker.triggers import read_trigger
 
-RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE = "running", "ran", "failed", "interrupted", "skipped", "none"
+RUNNING = "running"
+RAN = "ran"
+FAILED = "failed"
+INTERRUPTED = "interrupted"
+SKIPPED = "skipped"
+NONE = "none"
 STATES = (RUNNING, RAN, FAILED, INTERRUPTED, SKIPPED, NONE)
 SKIP_REASONS = {
     "interrupted": "it was interrupted, and is not run again",
@@ -66,8 +71,10 @@ class Tick:
         backfill: the job's `term.tick`, if this run is a backfill. `at` then only identifies the run. A backfill
             changes neither the count of `failures` nor `succeeded`.
         latest: during and after a backfill, the `work` of the tick before it. Otherwise empty.
-        owner: the length of the name under which the writer announces itself: the lease name, or the part of it that
-            names a `Scheduler`. 0 if the writer does not announce itself. Only monitoring reads this and `latest`.
+        owner: which announcement shows that the writer is alive. A `TokenWorker` announces itself under its lease name,
+            and a `Scheduler` under its own name, which begins the lease names of its jobs. The name is therefore
+            `lease_name[:owner]`: for the job `shop/eu/report` of the scheduler `shop/eu`, `owner` is 7. The record has
+            no room for the name itself. 0 if the writer does not announce itself. Only monitoring uses it.
     """
 
     at: int
@@ -103,32 +110,22 @@ class Tick:
     @property
     def latest_work(self) -> str:
         """The state of the last run or skip that was not a backfill."""
-        return self.work if self.backfill is None else self.latest or NONE
+        if self.backfill is None:
+            return self.work
+        return self.latest or NONE
 
     def with_result(self, error: str, started_ms: int, cause: Cause = Cause.ERROR) -> "Tick":
         """Count a run that failed with `error`, or succeeded if that is empty."""
         if self.backfill is not None:
             return replace(self, failures=replace(self.failures, interruptions=0, dropped=0))
-        succeeded = self.succeeded if error else started_ms
-        return replace(self, failures=self.failures.after(error, cause), succeeded=succeeded)
+        tick = replace(self, failures=self.failures.after(error, cause))
+        if error:
+            return tick
+        return replace(tick, succeeded=started_ms)
 
     def note(self) -> dict[str, Any]:
         """Return the note (metadata) to store in the record."""
-        note: dict[str, Any] = {"tick": self.at, "work": self.work}
-        if self.backfill is not None:
-            # Older releases must not see a running backfill, or they would rerun it with the wrong `term.tick`.
-            note |= {"backfill": self.backfill, "work": NONE if self.work == RUNNING else self.work}
-            if self.latest in (FAILED, INTERRUPTED):
-                note["latest"] = self.latest
-        if self.following is not None:
-            note["next"] = self.following
-        if self.through > self.at:
-            note["through"] = self.through
-        if self.doubt > self.at:
-            note["doubt"] = self.doubt
-        if self.trigger:
-            note["trigger"] = self.trigger
-        note |= self.attempts.note() | success_note(self.succeeded)
+        note = self._run_note() | self._schedule_note() | self.attempts.note() | success_note(self.succeeded)
         if self.failures.count:  # always written, or a crash would clear the alert
             note[FAILURES] = self.failures.count
         if len(self.skipped) < MAX_SKIP_ENTRIES:  # the other counts need the room of one entry
@@ -142,38 +139,102 @@ class Tick:
             note["owner"] = self.owner
         return note | self.failures.note()
 
+    def _run_note(self) -> dict[str, Any]:
+        """Return the keys that say which run this is, and its state."""
+        note: dict[str, Any] = {"tick": self.at, "work": self.work}
+        if self.backfill is None:
+            return note
+        note["backfill"] = self.backfill
+        if self.work == RUNNING:
+            # Older releases must not see a running backfill, or they would rerun it with the wrong `term.tick`.
+            note["work"] = NONE
+        if self.latest in (FAILED, INTERRUPTED):
+            note["latest"] = self.latest
+        return note
+
+    def _schedule_note(self) -> dict[str, Any]:
+        """Return the keys that tell the next leader where to continue."""
+        note: dict[str, Any] = {}
+        if self.following is not None:
+            note["next"] = self.following
+        if self.through > self.at:
+            note["through"] = self.through
+        if self.doubt > self.at:
+            note["doubt"] = self.doubt
+        if self.trigger:
+            note["trigger"] = self.trigger
+        return note
+
 
 def read_note(note: Mapping[str, Any]) -> Tick | None:
     """Return the tick in a record's note, or None."""
-    at, work, through, doubt = note.get("tick"), note.get("work"), note.get("through", 0), note.get("doubt", 0)
-    if not all(map(_is_number, (at, through, doubt))) or work not in STATES:
+    at = note.get("tick")
+    work = note.get("work")
+    through = note.get("through", 0)
+    doubt = note.get("doubt", 0)
+    if not (_is_number(at) and _is_number(through) and _is_number(doubt)) or work not in STATES:
         return None
-    assert isinstance(at, int)
-    through, doubt = (instant if instant > at else 0 for instant in (through, doubt))  # earlier ones mean nothing
-    trigger, skipped = read_trigger(note.get("trigger")), _read_skipped(note.get("skipped"))
-    known = Tick(at, work, through, doubt, trigger, skipped, failures=read_failures(note))
-    known = replace(known, attempts=read_attempts(note), succeeded=read_success(note))
-    if _is_number(owner := note.get("owner")):
-        known = replace(known, owner=owner)
-    if _is_number(backfill := note.get("backfill")):
-        latest = note["latest"] if note.get("latest") in STATES else ""
-        known = replace(known, backfill=backfill, work=RUNNING if work == NONE else work, latest=latest)
-    following, due = note.get("next"), note.get("due")
-    if not _is_number(following) or following <= known.passed:
-        return known
-    return replace(known, following=following, due=due if _is_number(due) and due > following else following)
+    tick = Tick(
+        at,
+        work,
+        through=_if_later(through, at),
+        doubt=_if_later(doubt, at),
+        trigger=read_trigger(note.get("trigger")),
+        skipped=_read_skipped(note.get("skipped")),
+        failures=read_failures(note),
+        attempts=read_attempts(note),
+        succeeded=read_success(note),
+    )
+    owner = note.get("owner")
+    if _is_number(owner):
+        tick = replace(tick, owner=owner)
+    tick = _with_backfill(tick, note)
+    return _with_following(tick, note)
+
+
+def _if_later(instant: int, at: int) -> int:
+    """Return `instant`, or 0 if the tick `at` has made it meaningless."""
+    return instant if instant > at else 0
+
+
+def _with_backfill(tick: Tick, note: Mapping[str, Any]) -> Tick:
+    """Return `tick` as a backfill, if the note describes one."""
+    backfill = note.get("backfill")
+    if not _is_number(backfill):
+        return tick
+    tick = replace(tick, backfill=backfill)
+    if tick.work == NONE:  # how a running backfill is hidden from older releases
+        tick = replace(tick, work=RUNNING)
+    if note.get("latest") in STATES:
+        tick = replace(tick, latest=note["latest"])
+    return tick
+
+
+def _with_following(tick: Tick, note: Mapping[str, Any]) -> Tick:
+    """Return `tick` with the next tick and its due time, if the note has a valid one."""
+    following = note.get("next")
+    if not _is_number(following) or following <= tick.passed:
+        return tick
+    due = note.get("due")
+    if not _is_number(due) or due < following:  # it is stored only if there is jitter
+        due = following
+    return replace(tick, following=following, due=due)
 
 
 def _read_skipped(entries: object) -> tuple[Skip, ...]:
     """Return the skips in the metadata, or none at all if any entry is malformed."""
-    found = []
-    for entry in entries if isinstance(entries, list) and len(entries) <= MAX_SKIPS_READ else []:
+    if not isinstance(entries, list) or len(entries) > MAX_SKIPS_READ:
+        return ()
+    skips = []
+    for entry in entries:
         match entry:
             case [last, count, str(reason)] if _is_number(last) and (count is None or _is_number(count)):
-                found.append(Skip(last, count, reason, again=True))
+                skips.append(Skip(last, count, reason, again=True))
             case _:
                 return ()
-    return shorten_skips(found) if all(skip.reason in SKIP_REASONS for skip in found) else ()
+    if any(skip.reason not in SKIP_REASONS for skip in skips):
+        return ()
+    return shorten_skips(skips)
 
 
 def _is_number(value: object) -> TypeGuard[int]:
@@ -183,9 +244,11 @@ def _is_number(value: object) -> TypeGuard[int]:
 
 def shorten_skips(skipped: list[Skip]) -> tuple[Skip, ...]:
     """Merge the first entries into one if there are more than `MAX_SKIP_ENTRIES`."""
-    first, rest = skipped[: 1 - MAX_SKIP_ENTRIES], skipped[1 - MAX_SKIP_ENTRIES :]
-    if len(first) < 2:
+    if len(skipped) <= MAX_SKIP_ENTRIES:
         return tuple(skipped)
-    counts = [skip.count for skip in first]
-    count = None if None in counts else sum(filter(None, counts))
-    return (replace(first[-1], count=count, again=any(skip.again for skip in first)), *rest)
+    kept = MAX_SKIP_ENTRIES - 1
+    oldest = skipped[:-kept]
+    counts = [skip.count for skip in oldest if skip.count is not None]
+    total = sum(counts) if len(counts) == len(oldest) else None
+    merged = replace(oldest[-1], count=total, again=any(skip.again for skip in oldest))
+    return (merged, *skipped[-kept:])

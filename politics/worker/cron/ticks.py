@@ -10,17 +10,13 @@ A tick is identified by its scheduled time in Unix milliseconds. The lease recor
   interruption, or with `takeover`.
 """
 
-import hashlib
-import itertools
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from election.durations import YEAR_SECONDS, to_seconds
-from election.errors import BadPolicy
-from election.validation import check_number
 from politics.worker.attempts import Attempts
-from politics.worker.cron.schedule import YEAR_9999_MS, Prefixed, Schedule
+from politics.worker.cron import catch_up
+from politics.worker.cron.policy import TickPolicy
+from politics.worker.cron.schedule import YEAR_9999_MS, Prefixed
 from politics.worker.cron.state import (
     FAILED,
     INTERRUPTED,
@@ -44,17 +40,12 @@ __all__ = [
     "SKIP_REASONS", "STATES", "Skip", "Tick", "next_turn", "read_note", "read_trigger",
 ]  # fmt: skip
 
-CATCH_UP = ("latest", "all", "skip")
-MAX_CATCH_UP_TICKS = 100
-"""The maximum number of missed ticks that `catch_up="all"` runs."""
 DOUBT_MS = 60_000
 """The assumed maximum clock skew in a group. A leader that was lost together with its record may have started ticks
 this far in our future.
 """
 EARLIEST_VALID_CLOCK_MS = 1_735_689_600_000
 """2025-01-01. A clock that shows an earlier time has not been set since boot."""
-LATENESS_MS = 2000
-"""A tick is on time if it starts within one lease plus this long, so a failover misses nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,74 +66,36 @@ class TickTurn:
 
     def note(self, *, reported: bool) -> dict[str, Any]:
         """Return the note to store. It includes the skips until they have been `reported`."""
-        return (replace(self.tick, skipped=()) if reported else self.tick).note()
+        if reported:
+            return replace(self.tick, skipped=()).note()
+        return self.tick.note()
 
 
-@dataclass(frozen=True, slots=True)
-class TickPolicy:
-    """A group's schedule settings, as described in `TokenWorker`. Durations are in milliseconds."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Situation:
+    """What a leader knows besides the last tick. Times are in Unix milliseconds."""
 
-    group: str
-    schedule: Schedule
-    catch_up: str = "latest"
-    deadline: int | None = None
-    jitter: int = 0
-    lateness: int = 10_000 + LATENESS_MS
-    rerun: bool = True
-    at_start: bool = False
-    backfills: bool = True
-    owner: int = 0
-    """This process's `Tick.owner`."""
+    # How the previous leader left.
+    since: int | None = None
+    """When another process's last write was seen (default: now). A changed schedule applies from then."""
+    lost: bool = False
+    """A leader may have been lost together with its record. Ticks that it may have started are takeovers."""
+    crashed: bool = False
+    """The result of `implies_crash`. It counts against an interrupted tick."""
+    released: int | None = None
+    """When the previous leader's lease ended, and so when the rerun of its tick became due (default: now)."""
 
-    def due(self, tick: int) -> int:
-        """Return when a tick is due. Jitter is a hash of the group and the tick, so all workers agree on it."""
-        if not self.jitter:
-            return tick
-        digest = hashlib.sha256(f"{self.group} {tick}".encode()).digest()
-        return tick + int.from_bytes(digest[:8]) * self.jitter // 2**64
-
-    def following(self, tick: int) -> int | None:
-        """Return the next tick after this one; None if there is none before the year 9999."""
-        following = next(iter(self.schedule.after(tick)), None)
-        return following if following is not None and following < YEAR_9999_MS else None
-
-    def follow(self, tick: Tick) -> Tick:
-        """Return `tick` with `following`, `due` and `owner` set according to this policy."""
-        following = self.following(tick.passed)
-        due = None if following is None else self.due(following)
-        return replace(tick, following=following, due=due, owner=self.owner)
-
-
-def make_rules(
-    group: str,
-    schedule: Schedule,
-    *,
-    catch_up: str,
-    deadline: float | None,
-    jitter: float,
-    lease_ttl: float,
-    rerun: bool,
-) -> TickPolicy:
-    """Return the policy for these settings. Durations are in seconds.
-
-    Raises:
-        BadPolicy: a setting is invalid.
-    """
-    if catch_up not in CATCH_UP:
-        raise BadPolicy(f"catch_up must be 'latest', 'all' or 'skip', not {catch_up!r}")
-    if deadline is not None:
-        to_seconds(deadline, "deadline", positive=True, maximum=YEAR_SECONDS)
-    check_number(jitter, "jitter", maximum=YEAR_SECONDS)
-    return TickPolicy(
-        group,
-        schedule,
-        catch_up,
-        None if deadline is None else round(deadline * 1000),
-        round(jitter * 1000),
-        round(lease_ttl * 1000) + LATENESS_MS,
-        rerun,
-        schedule.at_start,
-    )
+    # What operators have ordered.
+    paused: bool = False
+    """Due ticks, interrupted ticks and retries are skipped. A trigger still runs."""
+    resumed: int = 0
+    """When the last pause ended. What was due by then is skipped too, as a leader would have done."""
+    trigger: str = ""
+    """The id of the latest manual trigger. It runs only once, because its id is recorded."""
+    backfill: int | None = None
+    """The `term.tick` that this trigger requests."""
+    canceled: bool = False
+    """The last tick is neither rerun nor retried."""
 
 
 def merge(known: Tick | None, seen: Tick | None, wall: int) -> Tick | None:
@@ -154,10 +107,8 @@ def merge(known: Tick | None, seen: Tick | None, wall: int) -> Tick | None:
         return seen or known
     if seen.at < known.at and tick_lead_ms(known, wall):
         return seen
-    doubt, trigger = max(known.doubt, seen.doubt), seen.trigger or known.trigger
-    if seen.progress >= known.progress:
-        return replace(seen, doubt=doubt, trigger=trigger)
-    return replace(known, doubt=doubt, trigger=trigger)
+    later = seen if seen.progress >= known.progress else known
+    return replace(later, doubt=max(known.doubt, seen.doubt), trigger=seen.trigger or known.trigger)
 
 
 def is_void(known: Tick, forgotten: object, wall: int) -> bool:
@@ -168,9 +119,9 @@ def is_void(known: Tick, forgotten: object, wall: int) -> bool:
     """
     if known.work == RUNNING:
         return False
-    return (
-        known.passed == forgotten and tick_lead_ms(known, wall) > 0
-    ) or known.passed < EARLIEST_VALID_CLOCK_MS <= wall
+    is_forgotten = known.passed == forgotten and tick_lead_ms(known, wall) > 0
+    is_from_unset_clock = known.passed < EARLIEST_VALID_CLOCK_MS <= wall
+    return is_forgotten or is_from_unset_clock
 
 
 def after_change(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple[Tick, TickPolicy]:
@@ -189,72 +140,120 @@ def after_change(known: Tick, rules: TickPolicy, wall: int, since: int) -> tuple
 
 
 def next_turn(
-    known: Tick | None,
-    rules: TickPolicy,
-    wall: int,
-    *,
-    since: int | None = None,
-    lost: bool = False,
-    crashed: bool = False,
-    paused: bool = False,
-    resumed: int = 0,
-    released: int | None = None,
-    trigger: str = "",
-    backfill: int | None = None,
-    canceled: bool = False,
+    known: Tick | None, rules: TickPolicy, wall: int, situation: Situation | None = None, **fields: Any
 ) -> TickTurn:
     """Decide what the leader does at `wall`: an interrupted run, a due tick, a trigger or a retry, in that order.
 
     Args:
-        known: the last known tick. If it is still running, it was interrupted, and is rerun or skipped according to
-            `rules`. With no known tick the schedule is new, and has missed nothing.
+        known: the last known tick. If it is still running, it was interrupted. With no known tick the schedule is new,
+            and has missed nothing.
         rules: the group's policy.
         wall: the wall clock in Unix milliseconds.
-        since: when another process's last write was seen (default: now). A changed schedule applies from then.
-        lost: a leader may have been lost together with its record. Ticks that it may have started are takeovers.
-        crashed: the result of `implies_crash`. It counts against an interrupted tick.
-        paused: due ticks, interrupted ticks and retries are skipped. A trigger still runs.
-        resumed: when the last pause ended. What was due by then is skipped too, as a leader would have done.
-        released: when the previous leader's lease ended, and so when the rerun of its tick became due (default: now).
-        trigger: the id of the latest manual trigger. It runs after the due ticks, and only once, because its id is
-            recorded.
-        backfill: the `term.tick` that this trigger requests. Such a run is a takeover, as the tick may have run before.
-        canceled: an operator has canceled `known`, so it is neither rerun nor retried.
+        situation: how the previous leader left, and what operators have ordered.
+        **fields: the fields of a `Situation`, instead of `situation`.
     """
+    situation = situation or Situation(**fields)
     is_new = known is None
-    # Only a group with a recorded tick can be triggered, so without one the trigger is stale and counts as done.
-    known = known or Tick(wall, NONE, trigger=trigger)
-    known, rules = after_change(known, rules, wall, wall if since is None else since)
-    if lost:
-        known = replace(known, doubt=max(known.doubt, wall + DOUBT_MS))
-    if drops_retry := canceled and known.attempts.retry_ms > 0:
-        known = replace(known, attempts=known.attempts.with_retry(0))
-    if known.work == RUNNING:
-        if not crashed and not canceled:
-            known = replace(known, failures=known.failures.after_interruption())
-        rerun_paused = paused or (released is not None and released < resumed)
-        known = _after_interruption(known, crashed=crashed, rerun=rules.rerun and not rerun_paused and not canceled)
-    if known.work == RUNNING:
-        return TickTurn(rules.follow(known), run=True, takeover=True)
-    paused_until = wall if paused else resumed
-    chosen, missed = _choose(known, rules, wall, paused_until)
-    triggered = trigger not in ("", known.trigger) and (backfill is None or _may_backfill(backfill, known, rules, wall))
-    backfill = backfill if triggered and chosen is None else None
-    if chosen is None and (triggered or (is_new and rules.at_start and not paused)):
-        chosen = _instant_for_trigger(missed[-1].last if missed else known.passed, rules, wall)
-        known = known if chosen is None else replace(known, trigger=trigger)
-    dropped = sum(skip.count or 1 for skip in missed if skip.reason == "doubt")
-    known = replace(known, failures=known.failures.after_dropping(dropped))
-    known = replace(known, skipped=shorten_skips([*known.skipped, *missed]))
-    if chosen is not None:
-        tick = replace(known, at=chosen, work=RUNNING, through=0, attempts=Attempts(), backfill=backfill)
-        tick = replace(tick, latest="" if backfill is None else known.latest_work)
-        return TickTurn(rules.follow(tick), run=True, takeover=chosen <= known.doubt or backfill is not None)
+
+    # 1. Bring the last tick up to date with a changed schedule, a lost record and a cancel.
+    last, rules = _bring_up_to_date(known, rules, wall, situation)
+
+    # 2. Rerun an interrupted tick, or give it up.
+    if last.work == RUNNING:
+        last = _after_interruption(last, rules, situation)
+        if last.work == RUNNING:
+            return TickTurn(rules.follow(last), run=True, takeover=True)
+
+    # 3. Run a due tick. From here on, every decision also records the ticks that were missed.
+    paused_until = wall if situation.paused else situation.resumed
+    due, missed = catch_up.choose(last, rules, wall, paused_until)
+    with_skips = _add_skips(last, missed)
+    if due is not None:
+        return _start(with_skips, due, rules)
+
+    # 4. Run a trigger, or the first run of a schedule that begins with one.
+    is_triggered = _is_triggered(last, rules, wall, situation)
+    runs_at_start = is_new and rules.at_start and not situation.paused
+    if is_triggered or runs_at_start:
+        accounted_for = missed[-1].last if missed else last.passed
+        instant = _instant_for_trigger(accounted_for, rules, wall)
+        if instant is not None:
+            backfill = situation.backfill if is_triggered else None
+            return _start(replace(with_skips, trigger=situation.trigger), instant, rules, backfill)
+
+    # 5. Move past the missed ticks. That drops a pending retry, which belongs to an earlier tick.
     if missed:
-        known = replace(known, at=missed[-1].last, work=SKIPPED, through=0, attempts=Attempts(), backfill=None)
-    elif 0 < known.attempts.retry_ms <= wall:
-        return _retry(rules.follow(known), paused=known.attempts.retry_ms <= paused_until)
-    return TickTurn(rules.follow(known), run=False, needs_write=is_new or lost or drops_retry or bool(known.skipped))
+        skipped = replace(with_skips, at=missed[-1].last, work=SKIPPED, through=0, attempts=Attempts(), backfill=None)
+        return TickTurn(rules.follow(skipped), run=False)
+
+    # 6. Run a retry.
+    if 0 < last.attempts.retry_ms <= wall:
+        return _retry(rules.follow(with_skips), paused=last.attempts.retry_ms <= paused_until)
+
+    # 7. Wait. An idle leader gets here every second, so it writes only what the record lacks.
+    dropped_retry = situation.canceled and known is not None and known.attempts.retry_ms > 0
+    has_news = is_new or situation.lost or dropped_retry or bool(with_skips.skipped)
+    return TickTurn(rules.follow(with_skips), run=False, needs_write=has_news)
+
+
+def _bring_up_to_date(
+    known: Tick | None, rules: TickPolicy, wall: int, situation: Situation
+) -> tuple[Tick, TickPolicy]:
+    """Return the tick and the policy that the decision starts from."""
+    if known is None:
+        # Only a group with a recorded tick can be triggered, so without one the trigger is stale and counts as done.
+        known = Tick(wall, NONE, trigger=situation.trigger)
+    since = wall if situation.since is None else situation.since
+    tick, rules = after_change(known, rules, wall, since)
+    if situation.lost:
+        tick = replace(tick, doubt=max(tick.doubt, wall + DOUBT_MS))
+    if situation.canceled:
+        tick = replace(tick, attempts=tick.attempts.with_retry(0))
+    return tick, rules
+
+
+def _after_interruption(tick: Tick, rules: TickPolicy, situation: Situation) -> Tick:
+    """Return the new state of a tick that was left running. It stays `RUNNING` if it is to run again."""
+    # A leader that had been there during the pause would have skipped the rerun.
+    was_due_in_pause = situation.released is not None and situation.released < situation.resumed
+    rerun = rules.rerun and not (situation.paused or was_due_in_pause or situation.canceled)
+
+    if situation.crashed:
+        attempts, failures = count_crash(tick.attempts, tick.failures, rerun=rerun)
+        tick = replace(tick, attempts=attempts)
+        if tick.backfill is None:  # a backfill says nothing about the health of the schedule
+            tick = replace(tick, failures=failures)
+    elif not situation.canceled:
+        tick = replace(tick, failures=tick.failures.after_interruption())
+
+    if tick.attempts.exhausted:
+        return replace(tick, work=FAILED, skipped=(*tick.skipped, Skip(tick.at, 1, "crashed")))
+    if not rerun:
+        return replace(tick, work=INTERRUPTED, skipped=(*tick.skipped, Skip(tick.at, 1, "interrupted")))
+    return tick
+
+
+def _add_skips(tick: Tick, missed: list[Skip]) -> Tick:
+    """Return `tick` with the `missed` ticks added to those that have yet to be reported."""
+    dropped = sum(skip.count or 1 for skip in missed if skip.reason == "doubt")
+    skipped = shorten_skips([*tick.skipped, *missed])
+    return replace(tick, failures=tick.failures.after_dropping(dropped), skipped=skipped)
+
+
+def _start(last: Tick, at: int, rules: TickPolicy, backfill: int | None = None) -> TickTurn:
+    """Start the first attempt at the run that `at` identifies."""
+    tick = replace(last, at=at, work=RUNNING, through=0, attempts=Attempts(), backfill=backfill, latest="")
+    if backfill is not None:
+        tick = replace(tick, latest=last.latest_work)  # monitoring keeps reporting the last regular run
+    may_have_run = at <= last.doubt or backfill is not None
+    return TickTurn(rules.follow(tick), run=True, takeover=may_have_run)
+
+
+def _is_triggered(last: Tick, rules: TickPolicy, wall: int, situation: Situation) -> bool:
+    """Return whether an operator has requested a run that has not started yet, and may start now."""
+    if situation.trigger in ("", last.trigger):
+        return False
+    return situation.backfill is None or _may_backfill(situation.backfill, last, rules, wall)
 
 
 def _may_backfill(tick: int, known: Tick, rules: TickPolicy, wall: int) -> bool:
@@ -277,18 +276,9 @@ def _retry(tick: Tick, *, paused: bool) -> TickTurn:
 
 def schedule_retry(tick: Tick, at: int) -> Tick:
     """Return a failed tick with a retry that is due at `at`, unless the next tick comes first."""
-    return tick if tick.due is not None and tick.due <= at else replace(tick, attempts=tick.attempts.with_retry(at))
-
-
-def _after_interruption(tick: Tick, *, crashed: bool, rerun: bool) -> Tick:
-    """Return the new state of a tick that was left running. It stays `RUNNING` if it is to run again."""
-    if crashed:
-        attempts, failures = count_crash(tick.attempts, tick.failures, rerun=rerun)
-        tick = replace(tick, attempts=attempts, failures=failures if tick.backfill is None else tick.failures)
-    if rerun and not tick.attempts.exhausted:
+    if tick.due is not None and tick.due <= at:
         return tick
-    work, reason = (FAILED, "crashed") if tick.attempts.exhausted else (INTERRUPTED, "interrupted")
-    return replace(tick, work=work, skipped=(*tick.skipped, Skip(tick.at, 1, reason)))
+    return replace(tick, attempts=tick.attempts.with_retry(at))
 
 
 def is_unrecorded(known: Tick | None, recorded: Tick | None) -> bool:
@@ -305,11 +295,12 @@ def ended(tick: Tick, work: str, rules: TickPolicy, started_at: int, wall: int) 
     already due before it stay due, or a long run would lose them. A retry or a backfill never costs a tick.
     """
     tick, rules = after_change(tick, rules, wall, started_at)
-    backlog, recent = _due(tick.passed, rules, wall)
     tick = replace(tick, work=work, skipped=())
     is_extra = tick.attempts.retries > 0 or tick.backfill is not None
-    if recent and not is_extra and rules.due(backlog.first if backlog else recent[0]) > started_at:
-        tick = replace(tick, through=recent[-1], skipped=shorten_skips(_skip(backlog, recent, lambda _tick: "overrun")))
+    if not is_extra:
+        overrun = catch_up.overrun(tick, rules, started_at, wall)
+        if overrun:
+            tick = replace(tick, through=overrun[-1].last, skipped=shorten_skips(overrun))
     return TickTurn(rules.follow(tick), run=False)
 
 
@@ -320,8 +311,9 @@ def tick_lead_ms(known: Tick | None, wall: int) -> int:
     until our clock reaches that tick. Trusting our own clock would let one host with a dead clock battery rerun a
     month of ticks.
     """
-    difference = known.passed - wall if known else 0
-    return difference if difference > DOUBT_MS else 0
+    if known is None or known.passed <= wall + DOUBT_MS:
+        return 0
+    return known.passed - wall
 
 
 def wait(tick: Tick, rules: TickPolicy, wall: int) -> int | None:
@@ -329,70 +321,9 @@ def wait(tick: Tick, rules: TickPolicy, wall: int) -> int | None:
     if tick.attempts.retry_ms:  # it precedes the next tick
         return max(0, tick.attempts.retry_ms - wall)
     following = rules.following(tick.passed)
-    return None if following is None else max(0, rules.due(following) - wall)
-
-
-@dataclass(frozen=True, slots=True)
-class _Backlog:
-    """The due ticks that precede the last `MAX_CATCH_UP_TICKS`. `count` is None if they were not counted."""
-
-    first: int
-    last: int
-    count: int | None
-
-
-def _choose(known: Tick, rules: TickPolicy, wall: int, paused_until: int) -> tuple[int | None, list[Skip]]:
-    """Return the due tick to run, if any, and the earlier ticks that are skipped."""
-    backlog, recent = _due(known.passed, rules, wall)
-
-    def skip_reason(tick: int) -> str:
-        """Return the reason for skipping a tick, or an empty string if it can run."""
-        if rules.due(tick) <= paused_until:
-            return "paused"
-        if tick <= known.doubt and not rules.rerun:
-            return "doubt"
-        if rules.deadline is not None and rules.due(tick) + rules.deadline < wall:
-            return "deadline"
-        if rules.catch_up == "skip" and rules.due(tick) < wall - rules.lateness:
-            return "missed"
-        return ""
-
-    runnable = [tick for tick in recent if not skip_reason(tick)]
-    run_all = rules.catch_up == "all"
-    chosen = runnable[0 if run_all else -1] if runnable else None
-    skipped = [tick for tick in recent if chosen is None or tick < chosen]
-    return chosen, _skip(backlog, skipped, lambda tick: skip_reason(tick) or ("many" if run_all else "later"))
-
-
-def _skip(backlog: _Backlog | None, ticks: list[int], reason_for: Callable[[int], str]) -> list[Skip]:
-    """Return one entry for each series of consecutive ticks that are skipped for the same reason."""
-    found = [Skip(backlog.last, backlog.count, reason_for(backlog.last))] if backlog else []
-    for reason, group in itertools.groupby(ticks, reason_for):
-        same = list(group)
-        found.append(Skip(same[-1], len(same), reason))
-    return found
-
-
-def _due(after: int, rules: TickPolicy, wall: int) -> tuple[_Backlog | None, list[int]]:
-    """Return the backlog and the last `MAX_CATCH_UP_TICKS` of the due ticks later than `after`.
-
-    Millions may be due after a long outage, so only a recent window is enumerated.
-    """
-
-    def since(instant: int) -> Iterator[int]:
-        return itertools.takewhile(lambda tick: rules.due(tick) <= wall, rules.schedule.after(instant))
-
-    found = list(itertools.islice(since(after), MAX_CATCH_UP_TICKS + 1))
-    if len(found) <= MAX_CATCH_UP_TICKS:
-        return None, found
-    first, window = found[0], 2 * (found[-1] - found[0] + rules.jitter)
-    while True:
-        begin = max(after, wall - window)
-        found = list(since(begin))
-        if len(found) > MAX_CATCH_UP_TICKS or begin == after:
-            count = len(found) - MAX_CATCH_UP_TICKS if begin == after else None
-            return _Backlog(first, found[-MAX_CATCH_UP_TICKS - 1], count), found[-MAX_CATCH_UP_TICKS:]
-        window *= 2
+    if following is None:
+        return None
+    return max(0, rules.due(following) - wall)
 
 
 def _instant_for_trigger(after: int, rules: TickPolicy, wall: int) -> int | None:
@@ -401,9 +332,13 @@ def _instant_for_trigger(after: int, rules: TickPolicy, wall: int) -> int | None
     It is as close to now as possible, after every tick that is accounted for and before the next one. That one may be
     in the past, waiting for its jitter. It is never a whole second, because those identify cron ticks.
     """
-    instant, following = max(after, wall) + 1, rules.following(after)
-    end = YEAR_9999_MS if following is None else following
-    instant = min(instant, end - 1)
+    end = rules.following(after)
+    if end is None:
+        end = YEAR_9999_MS
+    instant = min(max(after, wall) + 1, end - 1)
     if instant % 1000 == 0:
-        instant += 1 if instant + 1 < end else -1
-    return instant if instant > after else None
+        has_room = instant + 1 < end
+        instant += 1 if has_room else -1
+    if instant <= after:
+        return None
+    return instant

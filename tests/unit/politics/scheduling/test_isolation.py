@@ -7,8 +7,9 @@ import pytest
 from politics import Scheduler, run_history
 from politics.scheduling.isolation import must_wait
 from politics.worker.attempts import Attempts
+from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Every
-from politics.worker.cron.ticks import Tick, TickPolicy, next_turn, read_note
+from politics.worker.cron.ticks import Tick, next_turn, read_note
 from politics.worker.slots import Cause, Failures
 
 NOW_MS = 1_800_000_000_000

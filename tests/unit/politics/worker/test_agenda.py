@@ -14,8 +14,8 @@ from election.testing import FakeClock
 from politics.worker import agenda
 from politics.worker.agenda import SlotAgenda
 from politics.worker.cron.agenda import TickAgenda
+from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Cron, Every
-from politics.worker.cron.ticks import TickPolicy
 
 MINUTE = 60_000
 T = 30_000_000 * MINUTE

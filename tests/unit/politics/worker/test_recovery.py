@@ -15,8 +15,8 @@ from politics.ops.overview.health_check import Status, check_problems, check_rec
 from politics.ops.overview.reading import read_row
 from politics.worker.agenda import SlotAgenda, tick_ms
 from politics.worker.cron.agenda import TickAgenda
+from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Every
-from politics.worker.cron.ticks import TickPolicy
 from tests.support.overview import NOON
 
 NOON_MS = round(NOON * 1000)

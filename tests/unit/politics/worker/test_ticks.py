@@ -13,12 +13,12 @@ from election.errors import BadPolicy
 from election.record import MAX_RECORD_BYTES, Record, State
 from politics.worker.attempts import Attempts
 from politics.worker.cron import ticks
+from politics.worker.cron.catch_up import MAX_CATCH_UP_TICKS
+from politics.worker.cron.policy import CATCH_UP, TickPolicy, make_rules
 from politics.worker.cron.schedule import YEAR_9999_MS, Cron, Every
 from politics.worker.cron.ticks import (
-    CATCH_UP,
     DOUBT_MS,
     FAILED,
-    MAX_CATCH_UP_TICKS,
     MAX_SKIP_ENTRIES,
     MAX_TRIGGER_LENGTH,
     NONE,
@@ -29,10 +29,8 @@ from politics.worker.cron.ticks import (
     STATES,
     Skip,
     Tick,
-    TickPolicy,
     TickTurn,
     ended,
-    make_rules,
     merge,
     next_turn,
     read_note,
