@@ -57,6 +57,57 @@ class Stop(threading.Event):
             self._calls.discard(call)
 
 
+class _Probes:
+    """The probes of one search. Each asks one address for its ring, on a thread of its own."""
+
+    def __init__(self, client: Client, port: int, timeout: float) -> None:
+        self._client = client
+        self._port = port
+        self._timeout = timeout
+        self._probed: set[Address] = set()
+        self._responses: queue.SimpleQueue[RemoteSpace | Exception | None] = queue.SimpleQueue()
+
+    def start(self, address: Address, announced: bool = False) -> None:
+        """Probe an address, unless this search has already probed it or too many others."""
+        if address not in self._probed and len(self._probed) < MAX_PROBES:
+            self._probed.add(address)
+            name = f"finger {address.host}"
+            threading.Thread(target=self._probe, args=(address, announced), name=name, daemon=True).start()
+
+    def on_announcement(self, change: Change, sighting: Sighting) -> None:
+        """Probe every address of a ring that is announced with our port."""
+        if change != "removed" and sighting.properties.get("port") == str(self._port):
+            for host in filter(None, (sighting.source, *sighting.addresses)):
+                self.start(Address(OBJECT_ID, host, self._port), announced=True)
+
+    def interrupt(self) -> None:
+        """End `results`. Thread-safe."""
+        self._responses.put(None)
+
+    def results(self, deadline: float, *, expect_more: bool) -> Iterator[RemoteSpace | Exception]:
+        """Yield each probe's ring or error until `deadline`. With `expect_more`, also wait for probes yet to start."""
+        received = 0
+        while received < len(self._probed) or expect_more:
+            try:
+                result = self._responses.get(timeout=max(0.0, deadline - uptime()))
+            except queue.Empty:
+                return
+            if result is None:
+                return
+            received += 1
+            yield result
+
+    def _probe(self, address: Address, announced: bool) -> None:
+        try:
+            # Anyone can announce a ring, and then read the traffic that it relays to a real one.
+            if announced and self._client.is_forwarded(address, self._timeout):
+                raise RingNotFound(f"{address.place} forwards to another address. If you trust it, name that host")
+            identity = self._client.call(address, "identity", within=self._timeout)
+            self._responses.put(RemoteSpace(self._client, address, str(identity)))
+        except Exception as exc:  # noqa: BLE001 - an untrusted server can raise anything
+            self._responses.put(exc)
+
+
 class _Primary:
     """Descriptor: `finger.primary` is the last ring found, and `RingFinger.primary()` searches for one."""
 
@@ -157,54 +208,24 @@ class RingFinger:
         """Yield the rings that respond, and append the errors of other hosts to `reasons`."""
         deadline = uptime() + timeout
         probe_timeout = max(0.9 * timeout, 0.01)  # leaves time to report an unresponsive host
-        responses: queue.SimpleQueue[RemoteSpace | Exception | None] = queue.SimpleQueue()
-        probed: set[Address] = set()
-
-        def probe(address: Address, announced: bool) -> None:
-            try:
-                # Anyone can announce a ring, and then read the traffic that it relays to a real one.
-                if announced and self.client.is_forwarded(address, probe_timeout):
-                    raise RingNotFound(f"{address.place} forwards to another address. If you trust it, name that host")
-                identity = self.client.call(address, "identity", within=probe_timeout)
-                responses.put(RemoteSpace(self.client, address, str(identity)))
-            except Exception as exc:  # noqa: BLE001 - an untrusted server can raise anything
-                responses.put(exc)
-
-        def start(address: Address, announced: bool = False) -> None:
-            if address not in probed and len(probed) < MAX_PROBES:
-                probed.add(address)
-                name = f"finger {address.host}"
-                threading.Thread(target=probe, args=(address, announced), name=name, daemon=True).start()
-
-        def on_announcement(change: Change, sighting: Sighting) -> None:
-            if change != "removed" and sighting.properties.get("port") == str(self.port):
-                for host in filter(None, (sighting.source, *sighting.addresses)):
-                    start(Address(OBJECT_ID, host, self.port), announced=True)
-
+        probes = _Probes(self.client, self.port, probe_timeout)
         for host in self.hosts:
             if host != BROADCAST:
-                start(self._address(host))
+                probes.start(self._address(host))
+        listens = BROADCAST in self.hosts
         with contextlib.ExitStack() as stack:
             if stop is not None:
-                stack.enter_context(stop.calling(lambda: responses.put(None)))
-            if BROADCAST in self.hosts:
+                stack.enter_context(stop.calling(probes.interrupt))
+            if listens:
                 try:
-                    stack.enter_context(Beacon(self.interfaces)).browse("ring", on_announcement)
+                    stack.enter_context(Beacon(self.interfaces)).browse("ring", probes.on_announcement)
                 except MulticastUnavailable as exc:
                     reasons.append(str(exc))
-            received = 0
-            while received < len(probed) or BROADCAST in self.hosts:
-                try:
-                    found = responses.get(timeout=max(0.0, deadline - uptime()))
-                except queue.Empty:
-                    return
-                if found is None:  # stopped
-                    return
-                received += 1
-                if isinstance(found, RemoteSpace):
-                    yield found
+            for result in probes.results(deadline, expect_more=listens):
+                if isinstance(result, RemoteSpace):
+                    yield result
                 else:
-                    reasons.append(str(found))
+                    reasons.append(str(result))
 
     def _describe_host(self, host: str) -> str:
         if host == BROADCAST:

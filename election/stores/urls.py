@@ -93,14 +93,21 @@ def _normalize_hosts(raw: str, scheme: str) -> str:
     hosts = re.sub(r"(?<![^\s,;])[\"']|[\"'](?![^\s,;])", "", hosts).strip().rstrip(" \t\r\n,;")
     if re.search(r"\s\d+\b(?![.:-])", hosts):
         raise ValueError(f"{hosts!r} is not host:port")
-    if "memcached" in scheme and (serverless := _SERVERLESS.search(hosts)):
+    _check_load_balanced(hosts, scheme)
+    return re.sub(r"\s*[,;]\s*|\s+", ",", hosts) + slash + path
+
+
+def _check_load_balanced(hosts: str, scheme: str) -> None:
+    """Reject or warn about a cloud endpoint that may stand for several servers, each of which would elect a leader."""
+    serverless = _SERVERLESS.search(hosts)
+    if serverless and "memcached" in scheme:
         raise ValueError(f"{serverless[0]} may be several servers. Create a node-based cluster and list each node")
-    if match := _CLUSTER_ENDPOINT.search(hosts):
+    cluster = _CLUSTER_ENDPOINT.search(hosts)
+    if cluster:
         log.warning(
             "%s resolves to any node of its cluster. With several nodes, two workers may lead: list each node instead",
-            match[0],
+            cluster[0],
         )
-    return re.sub(r"\s*[,;]\s*|\s+", ",", hosts) + slash + path
 
 
 def ignored_path(parts: SplitResult) -> str:

@@ -21,7 +21,7 @@ from election.errors import BadRecord, StoreUnavailable
 from election.lease import LeasePolicy
 from election.register import Cell
 from election.renewer import LeaseRenewer
-from election.term import LeaseTerm
+from election.term import RESIGN_REQUESTED, LeaseTerm
 from election.testing.fakes import FakeClock, Fault, FaultyStore
 from election.testing.verifier import Claim, Verifier
 
@@ -127,10 +127,12 @@ class Scenario:
                 self._run(float(seconds), until=lambda: bool(self._leaders()))
                 assert self._leaders(), "there is no leader"
             case _:
-                self._inject(*words)
+                self._affect_member(*words)
         self._verify()
 
-    def _inject(self, *words: str) -> None:
+    # Each of these methods passes the steps that it does not know to the next.
+
+    def _affect_member(self, *words: str) -> None:
         match words:
             case (("cut" | "heal"), *_, who):
                 self.members[who].link.cut = words[0] == "cut"
@@ -144,8 +146,11 @@ class Scenario:
                 self._pause_around_swap(self.members[who], when, float(seconds))
             case ("resign" | "stand", who):
                 self._set_willing(self.members[who], words[0] == "stand")
-            case ("ask",):
-                ask_to_resign(self.store.link(), NAME, clock=self.clock)
+            case _:
+                self._fail_swap(*words)
+
+    def _fail_swap(self, *words: str) -> None:
+        match words:
             case ("spare", "swap", "of", who):
                 self.members[who].link.fail(None)
             case ("lose", "swap", "of", who):
@@ -156,6 +161,11 @@ class Scenario:
                 self.members[who].link.fail(Fault.DELAYED)
             case ("deliver",):
                 self.store.deliver()
+            case _:
+                self._affect_store(*words)
+
+    def _affect_store(self, *words: str) -> None:
+        match words:
             case ("restart", "store"):
                 self.store.restart()
             case ("flush", "store"):
@@ -168,6 +178,13 @@ class Scenario:
                 self._backup = dict(self.store.cells)
             case ("restore",):
                 self.store.restore(self._backup)
+            case _:
+                self._act_as_operator(*words)
+
+    def _act_as_operator(self, *words: str) -> None:
+        match words:
+            case ("ask",):
+                ask_to_resign(self.store.link(), NAME, clock=self.clock)
             case ("forget",):
                 forget(self.store.link(), NAME, clock=self.clock)
             case ("delete",):
@@ -183,7 +200,7 @@ class Scenario:
                 _assert_equal(self.members[who].valid, answer)
             case ("asked?", who, answer):
                 term = self.members[who].term
-                _assert_equal(term is not None and "asked" in term.reason, answer)
+                _assert_equal(term is not None and term.reason == RESIGN_REQUESTED, answer)
             case ("trouble?", who, answer):
                 _assert_equal(bool(self.members[who].error), answer)
             case ("state?", answer):

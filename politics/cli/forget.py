@@ -83,24 +83,30 @@ def forget(
     group = shorten_name(group)
     with open_store(store, servers) as register:
         cell = register.shard(group).read(check_name(group))
-        if cell is None and has_history(register, group):
+        if cell is None:
+            if not has_history(register, group):
+                fail(f"No record of {group!r} in this store{suggest_group(register, group)}")
             _delete_history(register, group, yes=yes)
             return
-        if cell is None:
-            fail(f"No record of {group!r} in this store{suggest_group(register, group)}")
-        if is_usable(group, cell.data):
-            record = decode(group, cell.data)
-            if (tick := read_note(record.note)) and tick_lead_ms(tick, wall_ms()):
-                _forget_tick(register, group, tick, store_options(store, servers), yes=yes)
-            else:
-                _retire(register, group, record, yes=yes)
+        if not is_usable(group, cell.data):
+            _replace_unreadable(register, group, cell.data, newer=newer, yes=yes)
             return
-        if not newer:
-            reject_newer_format(group, cell.data)
-        print_wrapped(f"the record of {group} is unreadable: {cell.data[:200]!r}")
-        if not yes:
-            _confirm(f"Replace the record of {group} with a vacant one?", "replace it")
-        vacant = forget_record(register, group, newer=newer)
+        record = decode(group, cell.data)
+        tick = read_note(record.note)
+        if tick and tick_lead_ms(tick, wall_ms()):
+            _forget_tick(register, group, tick, store_options(store, servers), yes=yes)
+        else:
+            _retire(register, group, record, yes=yes)
+
+
+def _replace_unreadable(register: Register, group: str, data: bytes, *, newer: bool, yes: bool) -> None:
+    """Replace the unreadable record `data` with a vacant one, and say what happens next."""
+    if not newer:
+        reject_newer_format(group, data)
+    print_wrapped(f"the record of {group} is unreadable: {data[:200]!r}")
+    if not yes:
+        _confirm(f"Replace the record of {group} with a vacant one?", "replace it")
+    vacant = forget_record(register, group, newer=newer)
     if vacant is None:
         fail(f"Another process has already replaced the record of {group!r}")
     print_wrapped("replaced: a live leader will rewrite its record; other candidates wait for one lease TTL")

@@ -3,7 +3,7 @@
 import contextlib
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import typer
@@ -17,6 +17,7 @@ from election.locks.parent_lock import ParentLockDeadlock, held_locks_variable
 from election.locks.rules import LAST_HOLD_KEY
 from election.locks.waiting import WaitStrategy
 from election.record import Record, shorten_name
+from election.register import Register
 from election.rules import View
 from politics.cli.common import ServersOption, StoreOption, fail, open_store, pause, print_error
 from politics.cli.durations import DURATION, duration
@@ -35,7 +36,9 @@ from politics.ops.command.leases import (
 from politics.worker.history.writer import HistoryWriter
 
 # 69 and 75 come from sysexits.h; 77 is the conventional code for a skipped test.
-EXIT_STORE_UNAVAILABLE, EXIT_NOT_ACQUIRED, EXIT_SKIPPED = 69, 75, 77
+EXIT_STORE_UNAVAILABLE = 69
+EXIT_NOT_ACQUIRED = 75
+EXIT_SKIPPED = 77
 
 MIN_STORE_WAIT_SECONDS = 5.0
 """How long to wait for the store even with `--wait 0`. The store may be restarting, or busy with other cron jobs."""
@@ -165,65 +168,28 @@ def lock(
     if shared and (once_per is not None or permits is not None or fast_failover):
         raise typer.BadParameter("--shared cannot be combined with --once-per or --permits, nor with --fast-failover")
 
-    history: dict[str, Any] = {}
-    predecessor: Record | None = None
-    started = SystemClock().now()
-
-    def plan(view: View) -> dict[str, Any]:
-        nonlocal history, predecessor
-        if age := ran_within(view.record, once_per, wall_ms(), SystemClock().now() - started, utc_offset):
-            raise Skipped(f"Skipping {name}: a run that started {age} succeeded")
-        history, predecessor = last_run_metadata(view.record), None if shared else view.record
-        return history
-
+    is_exclusive = not shared and permits is None
+    run = _LockedRun(name, once_per=once_per, hold=hold, shared=shared, is_exclusive=is_exclusive, quiet=quiet)
     with open_store(store, servers) as register, SignalQueue(*signals_to_handle()) as signals, notifying_systemd():
         if permits is not None:
-            target_lock: Lock = Semaphore(name, permits, store=register, ttl=ttl, fast_failover=fast_failover)
+            target: Lock = Semaphore(name, permits, store=register, ttl=ttl, fast_failover=fast_failover)
         elif shared:
-            target_lock = ReadWriteLock(name, store=register, ttl=ttl).read
+            target = ReadWriteLock(name, store=register, ttl=ttl).read
         else:
-            target_lock = Lock(name, store=register, ttl=ttl, fast_failover=fast_failover)
+            target = Lock(name, store=register, ttl=ttl, fast_failover=fast_failover)
 
-        def reason(exc: Exception) -> str:
-            """Explain why the command was not run, or return "" to stay quiet."""
-            if isinstance(exc, NotElected) and (once_per or hold):
-                with contextlib.suppress(StoreUnavailable):
-                    record, waited = look(register, name), SystemClock().now() - started
-                    held = held_since(record, wall_ms(), waited, once_per, hold, utc_offset)
-                    if held:
-                        advice = "Use --time-limit to stop hung runs"
-                        return f"{exc} for {format_duration(held)}, so this run is skipped. {advice}"
-            return "" if quiet and not isinstance(exc, ParentLockDeadlock) else str(exc)
-
-        max_outage = store_timeout or (once_per if wait is None else None)
-
-        def try_for(timeout: float | None, store_only: bool = False) -> LeaseTerm:
-            waiting = InterruptibleWait(
-                signals, once=wait == 0, quiet=quiet, max_outage=max_outage, store_only=store_only
-            )
-            return target_lock.wait_for(timeout, plan=plan, waiting=waiting)
-
-        def wait_for() -> LeaseTerm:
-            if wait is None:
-                return try_for(None)
-            with contextlib.suppress(LockHeld):
-                return try_for(max(wait, store_timeout or MIN_STORE_WAIT_SECONDS), store_only=True)
-            return try_for(max(0.0, started + wait - SystemClock().now()))
-
-        with contextlib.closing(HistoryWriter(register)) as writer, _acquire(wait_for, reason) as term:
-            recorder = CommandRecorder(name, writer, term, predecessor)
+        with (
+            contextlib.closing(HistoryWriter(register)) as writer,
+            run.acquire(target, register, signals, wait, store_timeout) as term,
+        ):
+            recorder = CommandRecorder(name, writer, term, run.predecessor)
             variables = {"POLITICS_FENCE": str(term.fence), "POLITICS_LOCK": term.name, **held_locks_variable(term)}
-            acquired_at, acquired_ms = SystemClock().now(), wall_ms()
+            acquired_at = SystemClock().now()
+            acquired_ms = wall_ms()
 
             def record(status: int) -> None:
-                if status == 0 and once_per:
-                    runs = metadata_after_success(history, once_per, acquired_ms, acquired_at - started)
-                    record_success(term, runs)
-                    if ON_TIME_KEY not in runs and sys.stderr.isatty():  # probably a manual test of a new crontab line
-                        quiet_period = format_duration(once_per * (1 - PERIOD_SLACK))
-                        print_error(f"{name}: this run counts, so further runs are skipped for {quiet_period}")
-                elif status == 0 and hold and not shared and permits is None:
-                    record_success(term, {**history, LAST_HOLD_KEY: acquired_ms})
+                if status == 0:
+                    run.succeeded(term, acquired_at, acquired_ms)
                 recorder.exited(status)
 
             mark = term.crash_mark.descriptor if term.crash_mark else None
@@ -237,21 +203,99 @@ def lock(
             raise typer.Exit(status)  # a lost lease is reported by the exit code, not by LeadershipLost
 
 
+class _LockedRun:
+    """Acquires the lock for one run of the command, and keeps the record of earlier runs that `--once-per` needs."""
+
+    def __init__(
+        self, name: str, *, once_per: float | None, hold: float | None, shared: bool, is_exclusive: bool, quiet: bool
+    ) -> None:
+        self._name = name
+        self._once_per = once_per
+        self._hold = hold
+        self._shared = shared
+        self._is_exclusive = is_exclusive
+        self._quiet = quiet
+        self._started = SystemClock().now()
+        self._earlier_runs: dict[str, Any] = {}
+        self.predecessor: Record | None = None
+        """The record that the lock was taken from. It shows whether the previous holder crashed."""
+
+    def acquire(
+        self, target: Lock, register: Register, signals: SignalQueue, wait: float | None, store_timeout: float | None
+    ) -> LeaseTerm:
+        """Acquire the lock, or say why not and exit with the matching code."""
+        try:
+            return self._wait_for(target, signals, wait, store_timeout)
+        except (Skipped, NotElected) as exc:
+            explanation = self._explain(exc, register)
+            if explanation:
+                print_error(explanation)
+            raise typer.Exit(EXIT_SKIPPED if isinstance(exc, Skipped) else EXIT_NOT_ACQUIRED) from exc
+        except StoreUnavailable as exc:
+            fail(exc, EXIT_STORE_UNAVAILABLE)
+
+    def _wait_for(
+        self, target: Lock, signals: SignalQueue, wait: float | None, store_timeout: float | None
+    ) -> LeaseTerm:
+        max_outage = store_timeout
+        if max_outage is None and wait is None:
+            max_outage = self._once_per  # by then cron has started the next run
+
+        def try_for(timeout: float | None, store_only: bool = False) -> LeaseTerm:
+            waiting = InterruptibleWait(
+                signals, once=wait == 0, quiet=self._quiet, max_outage=max_outage, store_only=store_only
+            )
+            return target.wait_for(timeout, plan=self._plan, waiting=waiting)
+
+        if wait is None:
+            return try_for(None)
+        # The store may get more time than a holder does, so wait for it first.
+        with contextlib.suppress(LockHeld):
+            return try_for(max(wait, store_timeout or MIN_STORE_WAIT_SECONDS), store_only=True)
+        return try_for(max(0.0, wait - self._waited()))
+
+    def _waited(self) -> float:
+        return SystemClock().now() - self._started
+
+    def _plan(self, view: View) -> dict[str, Any]:
+        """Return the metadata to take the lock with. Raises `Skipped` if this period has had its run."""
+        age = ran_within(view.record, self._once_per, wall_ms(), self._waited(), utc_offset)
+        if age:
+            raise Skipped(f"Skipping {self._name}: a run that started {age} succeeded")
+        self._earlier_runs = last_run_metadata(view.record)
+        if not self._shared:
+            self.predecessor = view.record
+        return self._earlier_runs
+
+    def _explain(self, exc: Exception, register: Register) -> str:
+        """Explain why the command was not run, or return "" to stay quiet."""
+        if isinstance(exc, NotElected) and (self._once_per or self._hold):
+            with contextlib.suppress(StoreUnavailable):
+                record = look(register, self._name)
+                held = held_since(record, wall_ms(), self._waited(), self._once_per, self._hold, utc_offset)
+                if held:  # reported even with --quiet, or a hung run would stop the job unnoticed
+                    advice = "Use --time-limit to stop hung runs"
+                    return f"{exc} for {format_duration(held)}, so this run is skipped. {advice}"
+        if self._quiet and not isinstance(exc, ParentLockDeadlock):
+            return ""
+        return str(exc)
+
+    def succeeded(self, term: LeaseTerm, acquired_at: float, acquired_ms: int) -> None:
+        """Record a successful run, given when it got the lock on the `SystemClock` and on the wall clock."""
+        if self._once_per:
+            waited = acquired_at - self._started
+            runs = metadata_after_success(self._earlier_runs, self._once_per, acquired_ms, waited)
+            record_success(term, runs)
+            if ON_TIME_KEY not in runs and sys.stderr.isatty():  # probably a manual test of a new crontab line
+                quiet_period = format_duration(self._once_per * (1 - PERIOD_SLACK))
+                print_error(f"{self._name}: this run counts, so further runs are skipped for {quiet_period}")
+        elif self._hold and self._is_exclusive:
+            record_success(term, {**self._earlier_runs, LAST_HOLD_KEY: acquired_ms})
+
+
 def utc_offset(unix_time: float) -> float:
     """Return the UTC offset in seconds of the local time zone, which cron uses: `$TZ`, or the host's."""
     return time.localtime(unix_time).tm_gmtoff
-
-
-def _acquire(wait_for: Callable[[], LeaseTerm], reason: Callable[[Exception], str]) -> LeaseTerm:
-    """Acquire the lock, or print the `reason` and exit with the matching code."""
-    try:
-        return wait_for()
-    except (Skipped, NotElected) as exc:
-        if text := reason(exc):
-            print_error(text)
-        raise typer.Exit(EXIT_SKIPPED if isinstance(exc, Skipped) else EXIT_NOT_ACQUIRED) from exc
-    except StoreUnavailable as exc:
-        fail(exc, EXIT_STORE_UNAVAILABLE)
 
 
 class InterruptibleWait(WaitStrategy):
@@ -270,8 +314,12 @@ class InterruptibleWait(WaitStrategy):
     ) -> None:
         super().__init__()
         self._store_only = store_only
-        self._max_outage, self._state_since = max_outage, 0.0
-        self._signals, self._once, self._quiet, self._woken = signals, once, quiet, False
+        self._max_outage = max_outage
+        self._state_since = 0.0
+        self._signals = signals
+        self._once = once
+        self._quiet = quiet
+        self._woken = False
         self._store_down: bool | None = None  # None before the first attempt
 
     def wake(self) -> None:

@@ -245,15 +245,7 @@ class ElectedConsumer(Daemon):
 
             def take() -> Message | None:
                 """Handle and return the next message, or return None if none arrives soon or the term is lost."""
-                if not inbox:
-                    with contextlib.suppress(TimeoutError):
-                        connection.drain_events(timeout=POLL_SECONDS)
-                    connection.heartbeat_tick()
-                    self._last_contact = self._clock.now()
-                if not inbox:
-                    self._health.idle()
-                    return None
-                if term.lost.is_set():
+                if not self._receive(connection, inbox) or term.lost.is_set():
                     return None
                 message = inbox.popleft()
                 self._handle(message, retrier, connection_lock)
@@ -268,15 +260,23 @@ class ElectedConsumer(Daemon):
             if self._prefetch > 1 or len(self._queues) > 1:
                 for queue in filter(_counts_deliveries, self._queues):
                     subscribe(queue, 1)
-                    while (message := take()) and (
-                        message.delivery_info["redelivered"] or queue_of(message) != queue.name
-                    ):
-                        pass
+                    _take_redeliveries(queue, take)
                     channel.basic_cancel(queue.name)
             for queue in self._queues:
                 subscribe(queue, self._prefetch)
             while not term.lost.is_set():
                 take()
+
+    def _receive(self, connection: Any, inbox: deque[Message]) -> bool:
+        """Wait briefly for a delivery if `inbox` is empty, and return whether it now holds a message."""
+        if not inbox:
+            with contextlib.suppress(TimeoutError):
+                connection.drain_events(timeout=POLL_SECONDS)
+            connection.heartbeat_tick()
+            self._last_contact = self._clock.now()
+        if not inbox:
+            self._health.idle()
+        return bool(inbox)
 
     def _handle(self, message: Message, retrier: MessageRetrier, connection_lock: threading.Lock) -> None:
         """Run the handler with retries, then acknowledge the message."""
@@ -362,6 +362,13 @@ class ElectedConsumer(Daemon):
 
     def _on_blocked(self, reason: str) -> None:
         log.warning("%s: RabbitMQ is blocking publishers until it has free resources: %s", self.group, reason)
+
+
+def _take_redeliveries(queue: Queue, take: Callable[[], Message | None]) -> None:
+    """Handle messages until `queue` delivers one for the first time, or none arrives."""
+    while message := take():
+        if queue_of(message) == queue.name and not message.delivery_info["redelivered"]:
+            return
 
 
 def _explain(error: BaseException | None) -> str:

@@ -11,8 +11,9 @@ import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from typing import Any, overload
+from typing import Any, NamedTuple, overload
 from urllib.parse import unquote
 
 from prometheus_client import REGISTRY, generate_latest
@@ -128,6 +129,50 @@ def serve(metrics: Any, *args: Any, **options: Any) -> AbstractContextManager[in
     return _serve(metrics, *args, **options)
 
 
+class _Response(NamedTuple):
+    status: int
+    body: bytes
+    content_type: str = "text/plain; charset=utf-8"
+
+
+@dataclass(frozen=True, slots=True)
+class _Endpoints:
+    """The response for each URL. See `serve`."""
+
+    metrics: Sequence[Metrics | JobMetrics]
+    healthy: Callable[[], bool]
+    store_check: StoreCheck
+
+    def get(self, target: str) -> _Response:
+        path = target.partition("?")[0]
+        if path == "/metrics":
+            body = generate_latest(self.metrics[0].registry) + generate_latest(REGISTRY)
+            return _Response(200, body, CONTENT_TYPE_LATEST)
+        if path in ("/", "/healthz"):  # load balancers request / by default
+            return self._liveness()
+        if path == "/readyz":
+            return self._readiness()
+        names = unquote(path), unquote(target)  # a group may have a question mark in its name
+        groups = [each for each in self.metrics if path == "/leader" or f"/leader/{each.group}" in names]
+        if not groups:
+            return _Response(404, b"Not found. Try /metrics, /healthz, /readyz, /leader or /leader/GROUP\n")
+        if any(group.leads for group in groups):
+            return _Response(200, b"leading\n")
+        return _Response(503, b"standing by\n")
+
+    def _liveness(self) -> _Response:
+        if self.healthy():
+            return _Response(200, b"the worker runs\n")
+        return _Response(503, b"the worker has ended\n")
+
+    def _readiness(self) -> _Response:
+        if not (self.healthy() and all(group.store_reachable for group in self.metrics)):
+            return _Response(503, b"the worker cannot reach its store\n")
+        if not self.store_check.may_write:
+            return _Response(503, b"the worker may not write to its store\n")
+        return _Response(200, b"ready\n")
+
+
 @contextlib.contextmanager
 def _serve(
     metrics: Sequence[Metrics | JobMetrics],
@@ -137,47 +182,27 @@ def _serve(
     stores: Mapping[str, Register] | None = None,
 ) -> Iterator[int]:
     store_check = StoreCheck(stores or {}, [group for group in metrics if isinstance(group, Metrics)])
+    endpoints = _Endpoints(metrics, healthy, store_check)
 
     class Handler(BaseHTTPRequestHandler):
         timeout = IDLE_TIMEOUT_SECONDS
 
         def do_GET(self) -> None:
-            path = self.path.partition("?")[0]
-            names = unquote(path), unquote(self.path)  # a group may have a question mark in its name
-            if path == "/metrics":
-                body = generate_latest(metrics[0].registry) + generate_latest(REGISTRY)
-                self._respond(200, body, CONTENT_TYPE_LATEST)
-            elif path in ("/", "/healthz"):  # load balancers request / by default
-                alive = healthy()
-                self._respond(200 if alive else 503, b"the worker runs\n" if alive else b"the worker has ended\n")
-            elif path == "/readyz":
-                if not (healthy() and all(m.store_reachable for m in metrics)):
-                    self._respond(503, b"the worker cannot reach its store\n")
-                elif not store_check.may_write:
-                    self._respond(503, b"the worker may not write to its store\n")
-                else:
-                    self._respond(200, b"ready\n")
-            elif groups := [m for m in metrics if path == "/leader" or f"/leader/{m.group}" in names]:
-                leads = any(m.leads for m in groups)
-                self._respond(200 if leads else 503, b"leading\n" if leads else b"standing by\n")
-            else:
-                self._respond(404, b"Not found. Try /metrics, /healthz, /readyz, /leader or /leader/GROUP\n")
+            response = endpoints.get(self.path)
+            self.send_response(response.status)
+            self.send_header("Content-Type", response.content_type)
+            self.send_header("Content-Length", str(len(response.body)))
+            if self.command == "OPTIONS":
+                self.send_header("Allow", "GET, HEAD, OPTIONS")
+            self.end_headers()
+            if self.command != "HEAD":
+                self.wfile.write(response.body)
 
         def do_HEAD(self) -> None:
             self.do_GET()
 
         def do_OPTIONS(self) -> None:  # HAProxy's default health check
             self.do_GET()
-
-        def _respond(self, status: int, body: bytes, content_type: str = "text/plain; charset=utf-8") -> None:
-            self.send_response(status)
-            self.send_header("Content-Type", content_type)
-            self.send_header("Content-Length", str(len(body)))
-            if self.command == "OPTIONS":
-                self.send_header("Allow", "GET, HEAD, OPTIONS")
-            self.end_headers()
-            if self.command != "HEAD":
-                self.wfile.write(body)
 
         def log_message(self, *_: object) -> None:
             """Disable the access log, which would drown out the worker's own log."""

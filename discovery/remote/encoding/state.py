@@ -73,7 +73,8 @@ def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[ty
     attributes = {name: attribute for name, attribute in attributes_of(value).items() if name not in arguments}
     if not attributes and not models.has_validators(cls):
         return {}
-    state, complete = {}, True
+    state: dict[str, Any] = {}
+    complete = True
     fresh = functools.cache(lambda: _constructed_attributes(value))
 
     def is_recreated(name: str, attribute: Any) -> bool:
@@ -95,9 +96,15 @@ def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[ty
             if not is_recreated(name, attribute):
                 raise CannotTravel(f"{cls.__name__}.{name} would be lost: {error}") from None
             complete = False
-    if models.is_model(cls):
+    return state | _model_state(value, complete=complete)
+
+
+def _model_state(value: Any, *, complete: bool) -> dict[str, Any]:
+    """Return what the receiver needs to know about a model besides its attributes. `complete`: all of them are sent."""
+    state: dict[str, Any] = {}
+    if models.is_model(type(value)):
         state[FIELDS_SET] = sorted(value.model_fields_set)
-    if complete and models.has_validators(cls):
+    if complete and models.has_validators(type(value)):
         state[VALIDATED] = True
     return state
 

@@ -381,13 +381,7 @@ class Links:
         started = time.monotonic()
         latest = started + limit
         urgent = not self._has_majority()
-        waiting = []
-        for link in self.members:
-            link.expire(started)
-            if link.socket is None:
-                link.start(started, urgent)
-            if link.send(operations, started + self.timeout) or (urgent and link.connecting):
-                waiting.append(link)
+        waiting = self._send(operations, started, urgent=urgent)
         missing = {op for op in operations if REFUSED not in op.responses or not op.round.enough(op.responses)}
         # Nothing can succeed without a majority of connections, so wait for them even if nothing was sent.
         connects = urgent and not missing
@@ -406,6 +400,17 @@ class Links:
             waiting = [link for link in waiting if link.pending or link.connecting]
         for link in waiting:
             link.expire(now)
+
+    def _send(self, operations: Sequence[Operation[Any]], started: float, *, urgent: bool) -> list[Link]:
+        """Send a round to every server, reconnecting where needed. Return the links to wait for."""
+        waiting = []
+        for link in self.members:
+            link.expire(started)
+            if link.socket is None:
+                link.start(started, urgent)
+            if link.send(operations, started + self.timeout) or (urgent and link.connecting):
+                waiting.append(link)
+        return waiting
 
     def _has_majority(self) -> bool:
         return 2 * [link.connected for link in self.members].count(True) > len(self.members)
