@@ -16,6 +16,9 @@ departs from the RFCs, for fast start-up and crash detection:
 - Dots in instance names become `_`. A TXT record can reach 1342 bytes, and a packet 1460.
 
 Each announcement carries its own period, so beacons with different periods interoperate.
+
+If a future zeroconf release bypasses our packet filter, discovery raises `MulticastUnavailable`. Workers log a warning
+and continue their elections.
 """
 
 # Start reading at `Beacon`, a thread-safe wrapper around `engine.py`.

@@ -53,6 +53,13 @@ class Loan(Generic[T]):
     Entering it returns a proxy, or the URL of a `url=` service. A thread renews the loan every third of its `ttl`.
     `async with` returns an `AsyncProxy` instead of a proxy. A canceled task leaves the queue or returns the loan.
 
+    - A method that is already running is not interrupted. Instances created before or during the loan remain callable
+      by anyone with a reference.
+    - A device waits for its loan to expire if the borrower exits while the owner is down, or is killed during a
+      renewal.
+    - A new owner serves waiters only roughly in order, because they discover it at different times.
+    - A watch can miss a loan that lasts only milliseconds.
+
     Attributes:
         address: the service's address during the loan.
         provider: the device that was lent, with its name and metadata. None until the loan starts.

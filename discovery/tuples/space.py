@@ -151,6 +151,8 @@ class TupleSpace:
 
         Every stream ends with a `close`: after `expires` seconds, or when you cancel it or close the space.
 
+        A rolled-back take emits nothing. An event's `missed` counts the events that were dropped before it.
+
         Args:
             kind: `write`, `take`, `delete` (the tuple expired or was cancelled), `close`, or None for all of them.
             template: as for `read`.

@@ -21,7 +21,7 @@ GUIDES = {
     "preload": "web-applications",
     "cancel": "schedules",
     "timeout": "token-worker",
-    "logging": "monitoring",
+    "logging": "web-applications",
 }
 
 

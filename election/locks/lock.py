@@ -43,6 +43,9 @@ class Lock:
     `async with` never blocks the event loop, and tasks may share one instance. A task that is cancelled at any point
     holds nothing afterwards. Losing the lock does not cancel the block; for that, use `politics.lead`.
 
+    A generator holds its lock until it finishes, is closed or is garbage-collected, as when the client of a
+    `StreamingResponse` disconnects.
+
     Args:
         name: any printable string. `politics lock NAME` takes the same lock. A name of over 80 bytes of UTF-8 is
             shortened to a prefix and a digest, which the attribute `name` holds.
@@ -199,6 +202,9 @@ class Semaphore(Lock):
 
     Each permit is a separate lease, so fencing tokens of different permits are not comparable. A thread may hold
     several permits. `politics lock -n PERMITS NAME` uses the same permits.
+
+    With an `ExitStack`, write `stack.enter_context(semaphore.acquire())`, and likewise for a `ReadWriteLock`'s `read`.
+    Entering the semaphore itself and leaving it in another thread raises `RuntimeError` and leaks the permit.
 
     Args:
         name: the prefix of the lease names `name/0`, `name/1` and so on.

@@ -26,6 +26,8 @@ def import_target(target: str, is_valid: Callable[[object], bool], expected: str
 
     Without `:NAME`, return the only valid object in the file or module.
 
+    A file is imported once, whether other modules call it `app.jobs` or `jobs`, and after its package's `__init__.py`.
+
     Raises:
         typer.BadParameter: the target does not exist, or `is_valid` rejects it. `expected` describes a valid one.
     """

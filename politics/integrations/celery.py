@@ -128,6 +128,15 @@ class LeaderScheduler(Scheduler):
     The record is written after each send. Writing it before would cost as much, and would either lose a tick on a crash
     or repeat one on every handover.
 
+    Outages and clocks:
+
+    - A broker outage loses no ticks. An entry that cannot be sent is logged and skipped; if the broker rejects it, it
+      first blocks the others for one lease. A beat that hangs hands over after a minute.
+    - During a store outage, at most one tick is sent. If the record and the leader are both lost, the last 0.25 s of
+      ticks are resent. If all beats restarted too, they start from scratch.
+    - After a leader with a fast clock, the successor waits for its own clock to catch up. A new `politics_group` ends
+      the wait.
+
     Raises:
         BadPolicy, BadStoreURL: a setting is invalid.
     """

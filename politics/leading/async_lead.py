@@ -215,6 +215,10 @@ def lead(name: str, *, cancel: bool = True, time_limit: Duration | None = None, 
     `LeadershipLost`, just as `asyncio.timeout()` raises `TimeoutError`. On a handover the lease is held until the block
     has exited.
 
+    To limit the wait for an election, write `async with asyncio.timeout(5) as waiting, lead("billing"):` and call
+    `waiting.reschedule(None)` first in the block. Avoid `asyncio.wait_for`, which enters in another task on Python
+    3.11.
+
     Args:
         name: the lease name; printable, at most 80 bytes.
         cancel: if False, the block is never cancelled. It must await `term.wait_lost()` or check `term.valid`.

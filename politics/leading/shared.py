@@ -61,6 +61,10 @@ class Shared(Generic[T]):
     When the leader's block exits normally, it keeps serving until all other blocks have exited. On an exception,
     including Ctrl-C, it hands over immediately. An instance can be entered once. Inspired by the Ruby gem Starfish.
 
+    If `server` raises, the error is logged and the election is repeated. A leader that was paused and replaced rejects
+    new calls, but methods that are already running continue. The proxy still works in a `finally` clause inside the
+    block.
+
     Args:
         name: the lease name; printable, at most 80 bytes.
         server: creates the object. With None, this process is only a client.

@@ -63,6 +63,9 @@ class ShardWorker(Member, Daemon):
     keyword arguments override them. The constructor does no I/O.
     Durations are seconds, `timedelta`s or text such as `"5m"`.
 
+    If `on_assigned` raises, the worker emits `slot_failed` and releases the shard. If no other worker keeps it, this
+    one runs it anyway.
+
     Args:
         group: the name shared by all the workers. Required. Printable, at most 75 bytes.
         shards: the number of shards, from 1 to 1024. Required, and must be the same across the group.

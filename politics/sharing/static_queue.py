@@ -33,6 +33,20 @@ class StaticQueueWorker(GroupWorker[BucketWork]):
     iteration. If a worker dies, its bucket is reassigned with `term.takeover` set. The next iteration starts only when
     every bucket is done.
 
+    Failures and delays:
+
+    - With `on_error="retry"`, a failed bucket goes preferably to another worker, after a backoff that doubles from half
+      a second to a minute.
+    - A bucket that exceeds `time_limit` fails. If the call also outlasts `grace`, the worker exits.
+    - On SIGTERM, `term.lost` is set. The bucket is done if `perform` returns within `grace`.
+    - A dead worker's bucket is reassigned immediately, or after two leases if the worker is only unresponsive. With
+      `on_failover="skip"`, or once five workers have died with it under one leader, the iteration fails instead.
+    - A dead leader's own bucket runs again. If two leaders die within two leases, other workers may lose their buckets
+      too. The fifth crash of a leader fails the whole iteration, including buckets that have not run.
+    - A worker whose `buckets` differs from the leader's gets no work.
+    - On a new or wiped store, or after an unfinished iteration, the leader first waits two leases, in case earlier
+      buckets are still running.
+
     Args:
         buckets: the number of buckets, from 1 to 2048. Required, and must be the same across the group.
         leader_works: whether the leader also processes buckets (default `True`).

@@ -82,6 +82,9 @@ def by_value(cls: type[T] | None = None, *, name: str = "") -> type[T] | Callabl
     constructor and then restores the sender's values. pydantic validators do not run again. An exception keeps only
     its serializable attributes.
 
+    An unserializable attribute is allowed if it is a `cached_property` or the constructor recreates it, which the
+    sender tests by calling the constructor.
+
     Args:
         cls: the class to register.
         name: the wire name, which must match on both sides. Default: "module.class". Set it if one side runs the

@@ -1,6 +1,10 @@
 """Runs a kubeconfig's `exec` credential plugin.
 
 The official client runs it without a time limit, and sends anonymous requests if it fails.
+
+A credential plugin runs again after its token expires or is rejected, or a second after it fails. A request waits
+`timeout` for it, plus five seconds at start-up, and it is killed after 30 seconds. On a terminal, the first login has
+no limit.
 """
 
 import atexit

@@ -225,6 +225,14 @@ def feed(
     exits or hangs, another resumes where it stopped, so the source must yield the same items in the same order in
     every process. It may omit items that are done. A finished feed stays finished: use a new name for new items.
 
+    A poison item cannot take down every worker. Once it has ended two loops, it goes only to loops that start later,
+    and is dead-lettered early if none starts within two leases. A crash counts as an attempt; `break`, `return`, Ctrl-C
+    and `sys.exit()` do not.
+
+    Every loop raises if an item cannot be serialized, or if the source calls `sys.exit()`, yields nothing because of a
+    bug, or is a generator object that fails (pass its function instead). Restart the script to resume. Other source
+    errors cause a failover or a retry; a bug that persists for five minutes stops the loops too.
+
     Args:
         name: the name of the feed and its lease; printable, at most 80 bytes.
         source: `lines(…)`, `rows(…)`, an iterable, a function that returns one, or a custom `Source`. Items must be

@@ -120,5 +120,5 @@ def test_page_shows_the_example_files() -> None:
     page = (ROOT / "docs/web-applications.md").read_text()
     texts = [re.sub(r'\A""".*?"""\n+', "", path.read_text(), flags=re.DOTALL) for path in WEB.rglob("*.py")]
     recipes = re.findall(r"^```py(?:thon)?\n(.*?)^```$", page.partition("## Logging")[0], re.M | re.S)
-    assert len(recipes) == 3
+    assert len(recipes) == 2
     assert [code for code in recipes if not any(code in text for text in texts)] == []
