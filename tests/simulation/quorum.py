@@ -164,57 +164,79 @@ class QuorumLink(Register):
 
     def _request(self, name: str, step: Round) -> list[Response]:
         """Send a round and wait for enough responses or the timeout. Late responses still update the returned list."""
-        world = self.world
-        thread = world.current_thread()
-        ticket = thread.waiting
-        responses: list[Response] = [NO_RESPONSE] * SERVERS
+        return QuorumExchange(self, name, step).run()
 
-        def respond(number: int, value: Response) -> None:
-            if world.now < self.process.cut_until or world.now < world.server_cut_until.get((self.process, number), 0):
-                return
-            if isinstance(step.requests[number], Write) and isinstance(value, tuple) and world.overtakes():
-                value = (value[0], OVERTAKEN)
-            responses[number] = value
-            asked = [n for n, request in enumerate(step.requests) if request is not None]
-            if step.enough(responses) or all(responses[n] is not NO_RESPONSE for n in asked):
-                thread.resume(ticket, True)
 
-        def land(number: int, connection: tuple[int, int]) -> None:
-            server = world.stores[number]
-            blocked = max(
-                self.process.cut_until, server.down_until, world.server_cut_until.get((self.process, number), 0)
-            )
-            if world.now < blocked:
-                if world.rng.random() < 0.5:
-                    world.after(blocked - world.now + 0.01, land, number, connection)
-            elif connection[1] != server.incarnation:
-                self.connections[number] = (0, -1)
-            else:
-                value = serve(server, name, step.requests[number], connection[0])
-                if not world.lost():
-                    world.after(world.latency(), respond, number, value)
+class QuorumExchange:
+    """One round of requests from a thread to the servers, and the responses that have arrived."""
 
-        sent = False
-        for number, request in enumerate(step.requests):
-            if request is None:
-                continue
-            if self.connections[number][1] < 0:
-                self.connections[number] = (next(world.numbers), world.stores[number].incarnation)
-            connection = self.connections[number]
-            expected = getattr(request, "expected", None)
-            if expected is not None and expected[0] != connection[0]:
-                responses[number] = REFUSED  # the version came from another connection
-            else:
-                sent = True
-                if not world.lost():
-                    world.after(world.latency(), land, number, connection)
-        if sent and not step.enough(responses):
-            world.after(TIMEOUT, thread.resume, ticket, False)
-            if not thread.suspend():
-                for number, request in enumerate(step.requests):
-                    if request is not None and responses[number] is NO_RESPONSE:
-                        self.connections[number] = (0, -1)
-        return responses
+    def __init__(self, link: QuorumLink, name: str, step: Round) -> None:
+        self.link = link
+        self.world = link.world
+        self.name = name
+        self.step = step
+        self.thread = self.world.current_thread()
+        self.ticket = self.thread.waiting
+        self.asked = [number for number, request in enumerate(step.requests) if request is not None]
+        self.responses: list[Response] = [NO_RESPONSE] * SERVERS
+
+    def run(self) -> list[Response]:
+        """Send the requests, and suspend the thread until enough responses have arrived or the timeout expires."""
+        sent = [self._send(number) for number in self.asked]
+        if any(sent) and not self.step.enough(self.responses):
+            self.world.after(TIMEOUT, self.thread.resume, self.ticket, False)
+            if not self.thread.suspend():
+                for number in self._silent():
+                    self._disconnect(number)
+        return self.responses
+
+    def _send(self, number: int) -> bool:
+        """Send the request for one server, connecting first if necessary. Return False if it is refused at once."""
+        world, connections = self.world, self.link.connections
+        if connections[number][1] < 0:
+            connections[number] = (next(world.numbers), world.stores[number].incarnation)
+        connection = connections[number]
+        expected = getattr(self.step.requests[number], "expected", None)
+        if expected is not None and expected[0] != connection[0]:
+            self.responses[number] = REFUSED  # the version came from another connection
+            return False
+        if not world.lost():
+            world.after(world.latency(), self._land, number, connection)
+        return True
+
+    def _land(self, number: int, connection: tuple[int, int]) -> None:
+        """Deliver a request to its server."""
+        world, server = self.world, self.world.stores[number]
+        blocked_until = max(self._cut_until(number), server.down_until)
+        if world.now < blocked_until:
+            if world.rng.random() < 0.5:
+                world.after(blocked_until - world.now + 0.01, self._land, number, connection)
+        elif connection[1] != server.incarnation:
+            self._disconnect(number)
+        else:
+            value = serve(server, self.name, self.step.requests[number], connection[0])
+            if not world.lost():
+                world.after(world.latency(), self._respond, number, value)
+
+    def _respond(self, number: int, value: Response) -> None:
+        """Deliver a server's response to the thread."""
+        if self.world.now < self._cut_until(number):
+            return
+        if isinstance(self.step.requests[number], Write) and isinstance(value, tuple) and self.world.overtakes():
+            value = (value[0], OVERTAKEN)
+        self.responses[number] = value
+        if self.step.enough(self.responses) or not self._silent():
+            self.thread.resume(self.ticket, True)
+
+    def _silent(self) -> list[int]:
+        return [number for number in self.asked if self.responses[number] is NO_RESPONSE]
+
+    def _cut_until(self, number: int) -> float:
+        process = self.link.process
+        return max(process.cut_until, self.world.server_cut_until.get((process, number), 0))
+
+    def _disconnect(self, number: int) -> None:
+        self.link.connections[number] = (0, -1)
 
 
 class QuorumWorld(World):

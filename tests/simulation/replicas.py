@@ -131,14 +131,7 @@ class ReplicaWorld(World):
             case (b"EVALSHA" | b"SET" | b"WAIT", *_) if server.master:
                 return ResponseError("READONLY")
             case (b"EVALSHA", _, _, key, replid, expected, value):
-                if int(replid) != server.replid:
-                    return -1
-                if server.values.get(key, b"")[:VERSION_BYTES] != expected:
-                    return 0
-                server.values[key] = value
-                # The base world reads the latest record from its own store.
-                self.store.cells[key.removeprefix(PREFIX).decode()] = value[VERSION_BYTES:], 0
-                return 1
+                return self.swap_on(server, key, int(replid), expected, value)
             case (b"WAIT", required, _):
                 replicas = self.replicas_of(server)[: int(required)]
                 for replica in replicas:
@@ -146,6 +139,17 @@ class ReplicaWorld(World):
                 self.unconfirmed += len(replicas) < int(required)
                 return len(replicas)
         return b"OK"
+
+    def swap_on(self, server: Server, key: bytes, replid: int, expected: bytes, value: bytes) -> int:
+        """Model the compare-and-swap script. Return 1 if it wrote, 0 for another version and -1 for another history."""
+        if replid != server.replid:
+            return -1
+        if server.values.get(key, b"")[:VERSION_BYTES] != expected:
+            return 0
+        server.values[key] = value
+        # The base world reads the latest record from its own store.
+        self.store.cells[key.removeprefix(PREFIX).decode()] = value[VERSION_BYTES:], 0
+        return 1
 
 
 class Link(RedisRegister):

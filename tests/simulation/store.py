@@ -184,19 +184,7 @@ class Link(Register):
                 if world.now < world.twice_until:
                     again = world.rng.choice([0.01, 0.5, 2.0]) * world.rng.random() * TTL
                     world.after(again, lambda: work(store) if incarnation == store.incarnation else None)
-                if self.process.cut_after_response:
-                    world.after(world.rng.uniform(0.2, 0.45), respond_late, value, self.process.cut_after_response)
-                    self.process.cut_after_response = 0.0
-                elif not world.lost():
-                    world.after(world.latency(), respond, value)
-
-        def respond(value: Any) -> None:
-            if world.now >= self.process.cut_until:
-                thread.resume(ticket, (value,))
-
-        def respond_late(value: Any, cut: float) -> None:
-            respond(value)
-            self.process.cut_until = max(self.process.cut_until, world.now + cut)
+                self._send_response(lambda: thread.resume(ticket, (value,)))
 
         if not world.lost():
             world.after(world.latency(), land)
@@ -206,3 +194,21 @@ class Link(Register):
             return got[0]
         self.incarnation = -1
         raise StoreUnavailable(f"simulated: {got}")
+
+    def _send_response(self, deliver: Callable[[], object]) -> None:
+        """Call `deliver` when the response arrives, unless it is lost on the way."""
+        world, process = self.world, self.process
+
+        def arrive() -> None:
+            if world.now >= process.cut_until:
+                deliver()
+
+        def arrive_then_cut(seconds: float) -> None:
+            arrive()
+            process.cut_until = max(process.cut_until, world.now + seconds)
+
+        if process.cut_after_response:
+            world.after(world.rng.uniform(0.2, 0.45), arrive_then_cut, process.cut_after_response)
+            process.cut_after_response = 0.0
+        elif not world.lost():
+            world.after(world.latency(), arrive)

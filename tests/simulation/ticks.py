@@ -243,23 +243,7 @@ class TickWorld(World):
             return  # paused after its last check, so only the fencing token can stop it
         history = self.history(tick)
         self.takeovers += term.takeover
-        problem = ""
-        if history.started and not self.rules.rerun:
-            problem = "was run again, which is forbidden"
-        elif term.takeover:
-            pass
-        elif history.started:
-            problem = "was started twice without takeover"
-        elif tick <= self.highest:
-            problem = f"was started after {self.highest}, without takeover"
-        elif history.skipped:
-            problem = "was started although it was skipped"
-        elif history.overrun:
-            problem = "was started although it fired during the previous run"
-        elif 0 <= self.paused_at < (history.recorded or (0.0,))[0] and not tick % STEP_MS:
-            problem = f"was started after a pause at {self.paused_at:.3f}"
-        elif any(losses == self.store.losses for losses in self.failed.values()):
-            problem = "was started before an earlier one that failed"
+        problem = self._check_start(term, history)
         if tick % STEP_MS:
             problem = problem or self._check_trigger(term)
         if problem:
@@ -267,6 +251,27 @@ class TickWorld(World):
         history.started += 1
         self.failed.pop(tick, None)
         self.highest = max(self.highest, tick)
+
+    def _check_start(self, term: politics.Term, history: RunHistory) -> str:
+        """Return why this tick must not start now, or an empty string."""
+        tick = term.iteration
+        if history.started and not self.rules.rerun:
+            return "was run again, which is forbidden"
+        if term.takeover:
+            return ""
+        if history.started:
+            return "was started twice without takeover"
+        if tick <= self.highest:
+            return f"was started after {self.highest}, without takeover"
+        if history.skipped:
+            return "was started although it was skipped"
+        if history.overrun:
+            return "was started although it fired during the previous run"
+        if 0 <= self.paused_at < (history.recorded or (0.0,))[0] and not tick % STEP_MS:
+            return f"was started after a pause at {self.paused_at:.3f}"
+        if any(losses == self.store.losses for losses in self.failed.values()):
+            return "was started before an earlier one that failed"
+        return ""
 
     def _check_trigger(self, term: politics.Term) -> str:
         """Return what is wrong with a triggered run, or an empty string."""

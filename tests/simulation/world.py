@@ -316,9 +316,14 @@ class World:
         end = self.now + fault.seconds
         self.fault_count += 1
         self.needs_check = True
+        # Each kind of fault belongs to one of these.
+        self._inject_into_network(fault, process, end)
+        self._inject_into_store(fault, end)
+        self._inject_into_process(fault, process, worker)
+        self.quiet_since = max(self.quiet_since, end)
+
+    def _inject_into_network(self, fault: Fault, process: Process, end: float) -> None:
         match fault.kind:
-            case "pause":
-                process.pause_in = (self.rng.randrange(12), fault.seconds)
             case "cut":
                 process.cut_until = end
             case "late":  # delay the next response, then drop the following ones
@@ -329,18 +334,13 @@ class World:
                 self.loss_until = end
             case "duplicate":
                 self.twice_until = end
+
+    def _inject_into_store(self, fault: Fault, end: float) -> None:
+        match fault.kind:
             case "restart" | "flush" | "evict":
                 self.lose(fault)
-            case "fail":
-                self.failing.add(process)
             case "down":
                 self.store.down_until = end
-            case "kill":
-                self.workers.remove((process, worker))
-                process.die()
-                self.after(fault.seconds, self.start_worker)
-            case "fork":
-                self.fork(process)
             case "resign":
                 self.request_resignation()
             case "corrupt":
@@ -348,6 +348,19 @@ class World:
                 self.after(fault.seconds, self.forget_lease)
             case "remove":
                 self.poll_for_removal(end + TTL)
+
+    def _inject_into_process(self, fault: Fault, process: Process, worker: Worker) -> None:
+        match fault.kind:
+            case "pause":
+                process.pause_in = (self.rng.randrange(12), fault.seconds)
+            case "fail":
+                self.failing.add(process)
+            case "kill":
+                self.workers.remove((process, worker))
+                process.die()
+                self.after(fault.seconds, self.start_worker)
+            case "fork":
+                self.fork(process)
             case "stop":
                 with self.as_process(process):
                     assert worker._run
@@ -355,7 +368,6 @@ class World:
                 self.workers.remove((process, worker))
                 self.after(fault.seconds, process.die)
                 self.after(fault.seconds, self.start_worker)
-        self.quiet_since = max(self.quiet_since, end)
 
     def lose(self, fault: Fault) -> None:
         """Inject a data loss, and check later that healthy leaders survived it."""
