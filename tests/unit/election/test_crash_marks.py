@@ -17,6 +17,7 @@ import pytest
 from election import BadPolicy, Candidate, LeasePolicy, Lock, Semaphore, crash_marks, open_register
 from election.record import Record, State
 from election.rules import View
+from tests.support import warm
 from tests.support.processes import suspend
 
 FAST = LeasePolicy(ttl=600, fast_failover=True)
@@ -59,7 +60,7 @@ def hold(url):
 
     def start(fast=True, then="", semaphore=""):
         command = [sys.executable, "-c", HOLDER, url, str(fast), then, semaphore]
-        started.append(process := subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        started.append(process := warm.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         assert process.stdout.readline() == b"held\n"
         return process
 

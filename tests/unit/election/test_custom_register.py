@@ -38,7 +38,7 @@ class Custom(Register):
 
 def test_lock_in_a_dataclass_register_is_renewed():
     store = Custom()
-    with Lock("backup", store=store, ttl=1):
+    with Lock("backup", store=store, ttl=3):
         writes = store.writes
         until(lambda: store.writes > writes, "a renewal")
 

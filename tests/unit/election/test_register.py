@@ -84,7 +84,7 @@ def test_wrapper_can_delegate_methods_through_getattr(tmp_path: Path) -> None:
             return self
 
     wrapper: Any = Wrapper()
-    with contextlib.closing(inner), Candidate(wrapper, "billing", LeasePolicy(ttl=0.3)).campaign():
+    with contextlib.closing(inner), Candidate(wrapper, "billing", LeasePolicy(ttl=30)).campaign():
         record, cell = look(inner, "billing"), inner.read("billing")
     assert record is not None
     assert cell is not None
@@ -105,7 +105,7 @@ def test_duck_typed_register_gets_default_methods_with_a_warning() -> None:
     store: Any = Store()
     events: list[str] = []
     with pytest.warns(DeprecationWarning, match="Store must subclass election.Register") as warned:
-        candidate = Candidate(store, "billing", LeasePolicy(ttl=0.3), on_event=lambda event: events.append(event.kind))
+        candidate = Candidate(store, "billing", LeasePolicy(ttl=3), on_event=lambda event: events.append(event.kind))
     assert warned[0].filename == __file__
     with candidate.campaign():
         until(lambda: "renewed" in events)

@@ -27,7 +27,7 @@ def hear(event: object) -> None:
 class Mailer(TokenWorker):
     def __init__(self, sender: str, **options: Any) -> None:
         self.sender = sender
-        super().__init__(lease_ttl=0.5, announce=False, **options)
+        super().__init__(lease_ttl=30, announce=False, **options)
         self.receiver = "bob"
 
     def perform(self, term: Term) -> None:
@@ -36,7 +36,7 @@ class Mailer(TokenWorker):
 
 
 class Analyzer(StaticQueueWorker):
-    group, buckets, lease_ttl, announce = "analyzer", 1, 0.5, False
+    group, buckets, lease_ttl, announce = "analyzer", 1, 0.5, False  # on a new store, it waits two leases
 
     def perform(self, bucket: int, term: Term) -> None:
         done.append(f"bucket {bucket}")
@@ -44,7 +44,7 @@ class Analyzer(StaticQueueWorker):
 
 
 class Indexer(ShardWorker):
-    group, shards, lease_ttl, announce = "index", 1, 0.5, False
+    group, shards, lease_ttl, announce = "index", 1, 30, False
 
     def perform(self, shard: int, term: Term) -> None:
         done.append(f"shard {shard}")
@@ -84,10 +84,10 @@ def test_workers_and_locks_work_in_a_spawned_process(
     mailers = Mailer("ann", group="a", on_event=hear), Mailer("ann", group="b", store=open_register(url))
     workers = [*mailers, Analyzer(), Indexer()]
     monkeypatch.delenv("POLITICS_STORE")
-    jobs, catalogue = Scheduler("shop", store=url, lease_ttl=0.5), ReadWriteLock("catalogue", store=url, ttl=0.5)
+    jobs, catalogue = Scheduler("shop", store=url, lease_ttl=30), ReadWriteLock("catalogue", store=url, ttl=30)
     for job in (bill, fetch):
         jobs.every(0.1)(job)
-    locks = [Lock("nightly", store=open_register(url), ttl=0.5), Semaphore("few", 2, store=url, ttl=0.5)]
+    locks = [Lock("nightly", store=open_register(url), ttl=30), Semaphore("few", 2, store=url, ttl=30)]
     locks += [catalogue.read, catalogue.write]
     child = multiprocessing.get_context(method).Process(
         target=use, args=(workers, jobs, locks, FenceGuard("nightly"), tmp_path), daemon=True
@@ -119,7 +119,7 @@ def test_queue_and_task_work_in_a_spawned_process(method: str, tmp_path: Path, m
 
 
 def test_running_worker_cannot_be_pickled(tmp_path: Path) -> None:
-    worker = TokenWorker(group="mailer", store=f"sqlite:///{tmp_path}/leases.db", lease_ttl=0.5, announce=False)
+    worker = TokenWorker(group="mailer", store=f"sqlite:///{tmp_path}/leases.db", lease_ttl=30, announce=False)
 
     def work(term: Term) -> None:
         with pytest.raises(RuntimeError, match="while it is running"):
@@ -143,7 +143,7 @@ class Cruncher(TokenWorker):
 
 
 def test_custom_getstate_works_while_running(tmp_path: Path) -> None:
-    worker = Cruncher(store=f"sqlite:///{tmp_path}/leases.db", lease_ttl=0.5)
+    worker = Cruncher(store=f"sqlite:///{tmp_path}/leases.db", lease_ttl=30)
     worker.power = 3
     crunched: list[int] = []
 

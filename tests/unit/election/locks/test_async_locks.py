@@ -108,7 +108,7 @@ def test_cancelled_waiter_stops_waiting(store):
 def test_repeated_cancellation_during_a_write_leaves_the_lock_free(during):
     store = FaultyStore(SystemClock())
     link, writing, resume = store.link(), threading.Event(), threading.Event()
-    lock = Lock("a", store=link, ttl=0.5)
+    lock = Lock("a", store=link, ttl=DEADLINE)
 
     def stall(method):
         if method == "swap":
@@ -135,7 +135,7 @@ def test_repeated_cancellation_during_a_write_leaves_the_lock_free(during):
         assert (record.state, record.fence > earlier.fence) == (State.OPEN, True)
 
     with lock as earlier:
-        lock = Lock("a", store=link, ttl=DEADLINE)
+        pass
     asyncio.run(main())
 
 

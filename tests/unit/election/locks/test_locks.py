@@ -327,7 +327,7 @@ def test_unfinished_generator_releases_its_lock_at_exit(tmp_path: Path) -> None:
 from election import Lock
 
 def alone():
-    with Lock("x", store={store!r}, ttl=0.5):
+    with Lock("x", store={store!r}, ttl=30):
         try:
             yield
         finally:

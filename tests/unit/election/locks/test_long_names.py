@@ -1,12 +1,12 @@
 """A lock's name may be longer than a lease's."""
 
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from election import BadPolicy, Lock, NotElected, ReadWriteLock, Semaphore, open_register
+from tests.support import warm
 from tests.support.commands import politics
 from tests.support.waiting import DEADLINE
 
@@ -48,7 +48,7 @@ def test_command_line_finds_the_same_lock(tmp_path: Path) -> None:
 
     def run_under_lock() -> int:
         command = [sys.executable, "-m", "politics", "lock", LONG, "--wait", "0", "--store", store, "--", "true"]
-        return subprocess.run(command, capture_output=True, timeout=DEADLINE).returncode
+        return warm.run(command, capture_output=True, timeout=DEADLINE).returncode
 
     with Lock(LONG, store=store):
         assert run_under_lock() == 75

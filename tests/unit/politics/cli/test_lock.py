@@ -121,18 +121,21 @@ def test_late_run_neither_replaces_nor_adds_a_daily_run(
     assert bool(ran_within(runs(*before), DAY, TODAY + round(hour * HOUR_MS))) is skipped, why
 
 
+@pytest.mark.parametrize("season", ["2026-03-01", "2026-09-27"])
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe"])
 @pytest.mark.parametrize(
     ("cron", "hours"),
     [("0 */6 * * *", 6), ("0 */8 * * *", 8), ("0 1-23/2 * * *", 2), ("0 0-22/2 * * *", 2), ("45 0-23 * * *", 1)],
 )
-def test_once_per_runs_each_cron_start_once_across_dst(zone, cron, hours):
+def test_once_per_runs_each_cron_start_once_across_dst(season, zone, cron, hours):
     def utc_offset(unix_time):
         return datetime.fromtimestamp(unix_time, ZoneInfo(zone)).utcoffset().total_seconds()
 
-    new_year = 1_767_225_600_000
+    # In each zone, the clocks change once in the six weeks after this date.
+    begin = int(datetime.fromisoformat(f"{season}T00:00Z").timestamp() * 1000)
+    assert utc_offset(begin / 1000) != utc_offset(begin / 1000 + 42 * DAY)
     record = Record(7, "holder", 1, 10_000, State.OPEN)
-    for start in itertools.islice(Cron(cron, zone).after(new_year), 365 * 24 // hours):
+    for start in itertools.islice(Cron(cron, zone).after(begin), 42 * 24 // hours):
         assert not ran_within(record, hours * 3600, start, 0.0, utc_offset), datetime.fromtimestamp(start / 1000, UTC)
         record = replace(record, note=metadata_after_success(last_run_metadata(record), hours * 3600, start, 0.0))
         assert ran_within(record, hours * 3600, start + 60_000, 0.0, utc_offset), "a second host, a minute late"

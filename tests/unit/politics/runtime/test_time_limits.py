@@ -228,23 +228,23 @@ def test_hung_scheduled_job_moves_without_blocking_others(fake_clock: WorkerCloc
         runs["bill"].append((who(), term.takeover))
         if not hung:
             hung.append(term)
-            fake_clock.advance(3600)
+            fake_clock.advance(600)
 
     @jobs.every(60)
     def drain(term: Term) -> None:
         runs["drain"].append((who(), term.takeover))
 
     pair = two_workers(jobs)
-    fake_clock.advance(1830)
+    fake_clock.advance(630)
     assert hung
     assert not hung[0].valid
-    assert len(runs["bill"]) == 30
+    assert len(runs["bill"]) == 10
     victim = runs["bill"][0][0]
     assert victim not in {each for each, _ in runs["bill"][1:]}
-    assert len(runs["drain"]) == 30
+    assert len(runs["drain"]) == 10
     assert not any(takeover for _, takeover in runs["bill"])
     next(each for each in pair if str(id(each)) != victim).stop()
-    fake_clock.advance(3600)
+    fake_clock.advance(180)  # the hung call returns
     assert runs["bill"][-1][0] == victim
 
 

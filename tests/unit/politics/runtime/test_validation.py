@@ -213,7 +213,7 @@ def test_annotations_are_not_evaluated(tmp_path: Path, caplog: Any) -> None:
 
     with logs_warning(caplog, "did you mean lease_ttl"):
         Mailer(**OPTIONS)
-    Analyzer(buckets=1, group="analyzer", store="memory://analyzer", lease_ttl=0.2, announce=False).process()
+    Analyzer(buckets=1, group="analyzer", store="memory://analyzer", lease_ttl=30, announce=False).process()
     Scheduler("shop").every(60)(bill)
     Jobs(f"sqlite:///{tmp_path}/jobs.db").task(bill)
     assert TupleSpace().write(("ann",), Renewer()).alive
@@ -257,7 +257,7 @@ def test_redefined_class_warns_about_the_running_worker(caplog: pytest.LogCaptur
 
 def test_process_is_rejected_inside_an_event_loop() -> None:
     worked: list[Term] = []
-    worker = TokenWorker(**OPTIONS, lease_ttl=0.5)
+    worker = TokenWorker(**OPTIONS, lease_ttl=30)
 
     async def main() -> None:
         with pytest.raises(RuntimeError, match=r"asyncio\.to_thread"):

@@ -64,9 +64,9 @@ def test_bucket_backs_off_when_its_job_loses_another_lease(fake_clock: WorkerClo
 def test_scheduled_job_backs_off_when_it_loses_another_lease(fake_clock: WorkerClock) -> None:
     kinds: list[EventKind] = []
     jobs = Scheduler("nested", on_event=lambda event: kinds.append(event.kind))
-    jobs.every(3600, on_error="retry")(Nested.perform.__get__(object(), object))
+    jobs.every(3600, at_start=True, on_error="retry")(Nested.perform.__get__(object(), object))
     jobs.start()
-    fake_clock.advance(4200)
+    fake_clock.advance(600)
     assert 10 < kinds.count(EventKind.SLOT_INTERRUPTED) < 25
 
 
@@ -100,10 +100,14 @@ def test_leader_loop_backs_off_when_it_loses_another_lease() -> None:
     assert terms[4] - terms[0] >= least
 
 
+INTERVAL = 10
+"""Seconds between runs. It is short because idle workers poll, so every fake second costs CPU time."""
+
+
 class Printer(TokenWorker):
     """Records the slots that it runs. Some instances always fail."""
 
-    group, iteration_length = "printer", 60
+    group, iteration_length = "printer", INTERVAL
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -123,16 +127,16 @@ def test_failing_worker_yields_to_others_without_losing_a_slot(
 ) -> None:
     first, second = two_workers(Printer, sticky=sticky, on_error=on_error)
     first.broken = True
-    fake_clock.advance(600)
+    fake_clock.advance(10 * INTERVAL)
     assert len(first.runs) <= 4
-    fake_clock.advance(3000)
+    fake_clock.advance(50 * INTERVAL)
     assert len(first.runs) <= 4
     done = sorted({*first.runs, *second.runs})
     assert done == list(range(1, done[-1] + 1))
     assert done[-1] >= 60
     second.stop()
     first.broken = False
-    fake_clock.advance(130)
+    fake_clock.advance(2 * INTERVAL + 10)
     assert first.runs[-1] > second.runs[-1]
 
 
@@ -141,7 +145,7 @@ def test_lone_failing_worker_keeps_running(fake_clock: WorkerClock) -> None:
     worker = Printer(sticky=True, on_event=lambda event: event.kind is EventKind.ELECTED and terms.append(event))
     worker.broken = True
     worker.start()
-    fake_clock.advance(3599)
+    fake_clock.advance(60 * INTERVAL - 1)
     assert worker.runs == list(range(1, 61))
     assert len(terms) == 5
 
@@ -149,7 +153,7 @@ def test_lone_failing_worker_keeps_running(fake_clock: WorkerClock) -> None:
 def test_each_slot_runs_once_when_all_workers_fail(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
     first, second = two_workers(Printer, sticky=True)
     first.broken = second.broken = True
-    fake_clock.advance(3599)
+    fake_clock.advance(60 * INTERVAL - 1)
     assert sorted(first.runs + second.runs) == list(range(1, 61))
     assert min(len(first.runs), len(second.runs)) > 5
 
@@ -160,18 +164,18 @@ def test_failing_scheduled_job_moves_to_another_process(two_workers: TwoWorkers,
     def who() -> object:
         return getattr(threading.current_thread(), "owner", None)
 
-    @jobs.every(60)
+    @jobs.every(INTERVAL)
     def bill(term: Term) -> None:
         runs.append(who())
         if runs[-1] is pair[0]:
             raise BrokenPipeError("nobody reads it")
 
     pair = two_workers(jobs)
-    fake_clock.advance(3630)
+    fake_clock.advance(60.5 * INTERVAL)
     assert len(runs) == 60
     assert runs.count(pair[0]) == 3
     pair[1].stop()
-    fake_clock.advance(600)
+    fake_clock.advance(10 * INTERVAL)
     assert runs[-10:] == [pair[0]] * 10
 
 
