@@ -170,6 +170,12 @@ def test_forked_child_cannot_withdraw_the_mark(hold, standby):
     standby().attempt().resign()
 
 
+def test_rehearsal_leaves_no_mark_on_the_real_host(marks, fake_clock):
+    with Lock("job", store="memory://", fast_failover=True) as term:
+        assert term.crash_mark is None
+        assert not os.listdir(marks)
+
+
 def test_release_leaves_no_file_and_no_descriptor(url, marks):
     with Lock("job", store=url, fast_failover=True) as term:
         assert len(os.listdir(marks)) == 1
