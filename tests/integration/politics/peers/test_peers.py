@@ -133,9 +133,11 @@ def test_killed_leader_expires_although_its_forked_child_lives(group: str, old_s
 def test_peers_lists_other_running_members_of_the_group(group: str, worker: Callable[..., TokenWorker]) -> None:
     one, two = (worker(group=group, store="memory://peers") for _ in range(2))
     worker(group=f"{group}+", store="memory://peers")
-    until(lambda: one.peers() and two.peers(), "each other")
-    assert len({*one.peers(), *two.peers()}) == 2
-    assert {(peer.group, peer.pid) for peer in one.peers()} == {(group, os.getpid())}
+    # Read each list once: on a busy host, a peer may expire between two calls.
+    seen_by_one = until(one.peers, "the second worker")
+    seen_by_two = until(two.peers, "the first worker")
+    assert len({*seen_by_one, *seen_by_two}) == 2
+    assert {(peer.group, peer.pid) for peer in seen_by_one} == {(group, os.getpid())}
     two.stop()
     assert two.peers() == ()
     until(lambda: one.peers() == (), "the goodbye")
