@@ -1,4 +1,4 @@
-"""`Candidate`: campaigns for a lease and observes who holds it."""
+"""`Candidate`: campaigns for a lease and observes who holds it. `poller.py` has the loop that reads the lease."""
 
 import contextlib
 import logging
@@ -7,23 +7,21 @@ import random
 import threading
 import warnings
 import weakref
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from election._compat import RENAMED
-from election.cell import LeaseCell
 from election.clock import Clock, SystemClock, wall_ms
-from election.crash_marks import marks_for
 from election.durations import Duration, total_seconds
 from election.errors import BadPolicy, BadRecord, NotElected, StoreUnavailable
 from election.events import Event, EventKind, OnEvent, emit_event
 from election.lease import Lease, LeasePolicy
 from election.observation import Observation
-from election.record import MAX_NUMBER, Record, State, check_name, fence_overflow_error
-from election.register import Register, with_default_methods
+from election.poller import LeasePoller
+from election.record import MAX_NUMBER, Record, State, fence_overflow_error
+from election.register import Register
 from election.renewer import renew_in_background
-from election.retries import OutageTracker
 from election.rules import (
     Adopt,
     Ask,
@@ -31,19 +29,15 @@ from election.rules import (
     Take,
     View,
     Wait,
-    after_hint,
     is_own_takeover,
-    next_poll_delay,
     next_step,
 )
-from election.runtime.forks import fork_detector
 from election.runtime.lazy_imports import lazy_getattr
 from election.term import RESIGN_REQUESTED, LeaseTerm, Note, metadata_at
 from election.witness import confirm_no_loss
 
 log = logging.getLogger("election")
 
-T = TypeVar("T")
 
 _wait_logged_until: dict[int, float] = {}  # by the `id` of a register, which may be unhashable
 
@@ -62,7 +56,16 @@ class Leader:
     note: Mapping[str, Any] = field(compare=False)
 
 
-class Candidate:
+class _Resignation(NamedTuple):
+    """The open record that a candidate's last term wrote, as the arguments of `View.see`."""
+
+    record: Record
+    version: Any
+    received: float
+    generation: str
+
+
+class Candidate(LeasePoller):
     """A contender for the lease `name`.
 
         candidate = Candidate(open_register("memcached://localhost"), "billing")
@@ -107,39 +110,12 @@ class Candidate:
         if keep is not None:
             warnings.warn("Candidate(keep=...) is now Candidate(renew_with=...)", DeprecationWarning, stacklevel=2)
             renew_with = keep
-        self.name = check_name(name)
-        self.policy = policy or LeasePolicy()
-        self._register = with_default_methods(register.shard(name))
-        self._clock = clock or SystemClock()
-        self._renew_with, self._on_event, self._rng = renew_with, on_event, rng or chance
-        self._marks = marks_for(register, name, self.policy.ttl, self._clock) if self.policy.fast_failover else None
-        self._init_process_state()
+        self._renew_with = renew_with
+        super().__init__(register, name, policy or LeasePolicy(), clock or SystemClock(), on_event, rng or chance)
 
     def _init_process_state(self) -> None:
-        self._forked = fork_detector()
-        self._cell = LeaseCell(self._register, self.name)
-        self.view = View()
-        """What this candidate has observed of the lease."""
-        self._resigned_record: tuple[Record, Any, float, str] | None = None
-        self._wake = threading.Event()
-        self._hint_bucket_full_at = 0.0
-        self._outage = OutageTracker(
-            log,
-            self.name,
-            self._clock,
-            first=self.policy.poll,
-            longest=self.policy.longest_pause,
-            rng=self._rng,
-            on_event=self._on_event,
-            leases=[self.name],
-        )
-        self._reported_fence: int | None = None
-        self._record_error = ""
-        self._empty_since: float | None = None
-
-    def _reset_if_forked(self) -> None:
-        if self._forked():
-            self._init_process_state()
+        super()._init_process_state()
+        self._resignation: _Resignation | None = None
 
     @property
     def id(self) -> str:
@@ -173,12 +149,13 @@ class Candidate:
 
     def _recall_resignation(self) -> bool:
         """Update the view with the record that this candidate has just opened. Return False if there is none."""
-        resigned_record, self._resigned_record = self._resigned_record, None
-        if resigned_record is None:
+        resignation = self._resignation
+        self._resignation = None
+        if resignation is None:
             return False
-        if self._clock.now() - resigned_record[2] > self.policy.poll:
+        if self._clock.now() - resignation.received > self.policy.poll:
             return False  # other candidates have polled since, so the lease is probably taken
-        self.view = self.view.see(*resigned_record)
+        self.view = self.view.see(*resignation)
         return True
 
     def _follow_rules(self, plan: Plan, *, skipped_read: bool) -> LeaseTerm | None:
@@ -195,18 +172,24 @@ class Candidate:
                 case PostVacancy(fence):
                     if not self._post_vacancy(fence):
                         return None
-                    if self.view.record and self.view.record.orders:  # the plan has not seen the restored orders
-                        note = plan(self.view)
+                    note = self._replan_for_orders(plan, note)
                 case Take(fence):
                     self._check_fence_limit(fence)
-                    if self.view.is_vacant and not remembers:
-                        self._leave_witness()
+                    self._leave_witness(remembers)
                     term = self._take(fence, note)
-                    return self._attempt(plan, polled=False) if skipped_read and not term else term
+                    if term is None and skipped_read:  # the record that we recalled was out of date
+                        return self._attempt(plan, polled=False)
+                    return term
                 case Adopt(sent):
                     assert self.view.record is not None
                     return self._start_term(Lease(self.view.record, self.view.version, sent, self.policy), note)
         return None
+
+    def _replan_for_orders(self, plan: Plan, note: Note) -> Note | None:
+        """Plan again if our vacant record has restored orders, such as a pause, which the plan has not seen."""
+        if self.view.record and self.view.record.orders:
+            return plan(self.view)
+        return note
 
     def _ask(self, question: Ask) -> bool:
         """Return the store's response to `question`.
@@ -217,8 +200,10 @@ class Candidate:
             return False
         return self._register.remembers(question.seconds) or self._register.started_clean()
 
-    def _leave_witness(self) -> None:
-        """Spare the locks of later processes the wait that this candidate has just completed."""
+    def _leave_witness(self, remembers: bool | None) -> None:
+        """If this candidate has just waited out a vacant record, spare the locks of later processes that wait."""
+        if remembers or not self.view.is_vacant:
+            return
         with contextlib.suppress(StoreUnavailable):
             confirm_no_loss(self._register, self.policy.distrusted(self.policy.ttl), self.policy.drift)
 
@@ -232,7 +217,8 @@ class Candidate:
         """If the lease has no leader, log why it cannot be taken yet. Concurrent waits on one store share a line."""
         if not self.view.is_vacant:
             return
-        now, store = self._clock.now(), id(self._register)
+        now = self._clock.now()
+        store = id(self._register)
         if store not in _wait_logged_until:
             weakref.finalize(self._register, _wait_logged_until.pop, store, None).atexit = False
         elif now < _wait_logged_until[store]:
@@ -240,37 +226,6 @@ class Candidate:
         _wait_logged_until[store] = until + 1
         text = "%s: waiting up to %d s for any previous leader's lease to expire, because %s"
         log.info(text, self.name, math.ceil(until - now), self._vacancy_reason())
-
-    def _poll(self, *, polled: bool) -> None:
-        try:
-            if not polled or self.view.record is None or self._register.version(self.name) != self.view.version:
-                record, version = self._cell.read()
-                self._update_view(record, version)
-        except BadRecord as exc:
-            self._record_error = str(exc)
-            self._report_leader(None)
-            raise
-        self._record_error = ""
-        self.check_mark()
-        record = self.view.record
-        self._report_leader(record if record is not None and self._has_leader(record) else None)
-
-    def check_mark(self) -> bool:
-        """With `fast_failover`, return whether the holder has died since the last check. Does not use the store."""
-        view = self.view
-        if not (self._marks and view.record and view.needs_mark_check):
-            return False
-        until = self._marks.free_at(view.record)
-        if until != view.marked_until:
-            self.view = view.with_mark(until, self._clock.now())
-        return not self.view.needs_mark_check
-
-    def _update_view(self, record: Record | None, version: Any) -> None:
-        self.view = self.view.see(record, version, self._clock.now(), self._cell.generation(version))
-        if record is not None:
-            self._empty_since = None
-        elif self._empty_since is None:  # the view restarts its own count at every poll of an empty cell
-            self._empty_since = self.view.since
 
     def observation(self, term: LeaseTerm | None) -> Observation | None:
         """Return what this candidate knows about the lease, or None before its first poll. Thread-safe; no I/O.
@@ -280,27 +235,15 @@ class Candidate:
         """
         if term and not term.resigned:
             return Observation(term.current_record(), stuck=not term.valid)
-        if resigned := self._resigned_record:  # it has not polled since, so the record's age would prove nothing
-            return Observation(resigned[0])
+        resignation = self._resignation  # read once: the candidate's thread may clear it
+        if resignation:  # it has not polled since, so the record's age would prove nothing
+            return Observation(resignation.record)
         if not (self._outage.answered or self._outage.failures):
             return None
         view = self.view
         since = self._empty_since or view.since
         store_down = self._outage.failures > 0
         return Observation(view.record, self._clock.now() - since, store_down, self._record_error)
-
-    def _report_leader(self, leader: Record | None) -> None:
-        """Record a successful read, and emit an event if the leader has changed."""
-        self._outage.answered = True
-        fence = leader.fence if leader else 0
-        if fence != self._reported_fence:
-            self._reported_fence = fence
-            if not (self._on_event or log.isEnabledFor(logging.DEBUG)):
-                return
-            event = Event(EventKind.LED, self.name, fence) if leader else Event(EventKind.LEADERLESS, self.name)
-            log.debug(
-                "%s: %s is the leader", self.name, leader or "no candidate", extra=emit_event(self._on_event, event)
-            )
 
     def _post_vacancy(self, fence: int) -> bool:
         posted = self._cell.post_vacancy(fence, ttl=self.policy.ttl, note={}, before=None)
@@ -314,10 +257,14 @@ class Candidate:
             raise fence_overflow_error(self.name)
 
     def _take(self, fence: int, note: Note) -> LeaseTerm | None:
-        before, over, sent = self.view.record, self.view.version, self._clock.now()
+        """Try the compare-and-swap that takes the lease. Return None if another writer was first."""
+        before = self.view.record
+        over = self.view.version
+        sent = self._clock.now()  # the lease counts from before the request, so it ends before any challenger's wait
         written = metadata_at(note, sent)
         record = self._cell.record(fence, State.HELD, ttl=self.policy.ttl, note=written, before=before, over=over)
         data = record.encode()
+        # If the swap times out it may still land. The next poll then recognizes it, and adopts the lease.
         self.view = self.view.after_trying((record.seq, sent))
         version = self._register.swap(self.name, data, over)
         if version is None:
@@ -344,7 +291,9 @@ class Candidate:
             term.resign()
             raise
         self.view = self.view.after_trying(None)
-        return term if term.valid else None
+        if not term.valid:  # the response took longer than the lease
+            return None
+        return term
 
     def withdraw(self) -> None:
         """Release a lease that an interrupted `attempt` may have taken, e.g. after Ctrl-C.
@@ -353,11 +302,14 @@ class Candidate:
         """
 
         def plan(view: View) -> Note | None:
-            return view.record.note if view.record and is_own_takeover(view, self.id) else None
+            if view.record and is_own_takeover(view, self.id):
+                return view.record.note
+            return None
 
         if self.view.attempt is not None:
             with contextlib.suppress(StoreUnavailable, BadRecord):
-                if term := Candidate._attempt(self, plan, polled=False):
+                term = Candidate._attempt(self, plan, polled=False)
+                if term:
                     term.resign()
 
     def add_order(self, name: str, value: object) -> bool:
@@ -374,7 +326,7 @@ class Candidate:
         return False
 
     def _remember_resignation(self, record: Record, version: Any) -> None:
-        self._resigned_record = record, version, self._clock.now(), self._cell.generation(version)
+        self._resignation = _Resignation(record, version, self._clock.now(), self._cell.generation(version))
 
     def campaign(
         self,
@@ -413,62 +365,9 @@ class Candidate:
             for term in results:
                 if term:
                     return term
-        reason = "the campaign was stopped" if remaining() > 0 else f"not elected within {timeout:g} s"
-        raise NotElected(f"{self.name}: {reason}")
-
-    def _poll_loop(
-        self,
-        poll: Callable[[bool], T],
-        stop: threading.Event | None,
-        remaining: Callable[[], float] = lambda: math.inf,
-    ) -> Generator[T]:
-        """Call `poll` on every poll interval, hint or nudge, and yield its results.
-
-        Args:
-            poll: receives True if the record may have changed, and False for a routine poll. It is retried with
-                backoff if it raises `StoreUnavailable`.
-            stop: ends the loop once it is set.
-            remaining: returns the seconds until the loop should end.
-
-        Raises:
-            StoreUnusable: as for `campaign`.
-        """
-        stop = stop or threading.Event()
-        self._reset_if_forked()
-        forked, hints, nudged = self._forked, self._register.watch(self.name, self.nudge), True
-        try:
-            while True:
-                self._reset_if_forked()  # this replaces `_wake`, so it must come first
-                if self._wake.is_set() and not stop.is_set():  # rate-limit the polls that hints cause
-                    now = self._clock.now()
-                    poll_at, self._hint_bucket_full_at = after_hint(self._hint_bucket_full_at, self.policy, now)
-                    if poll_at > now:
-                        self._clock.wait(stop, min(poll_at - now, remaining()))
-                self._wake.clear()
-                if stop.is_set():
-                    return
-                try:
-                    found = poll(nudged)
-                except StoreUnavailable as exc:
-                    if stop.is_set() or remaining() <= 0:
-                        return
-                    self._clock.wait(self._wake, min(self._outage.record_failure(exc), remaining()))
-                    continue
-                self._outage.record_success()
-                yield found
-                if remaining() <= 0:
-                    return
-                live = hints is not None and hints.live and not forked()
-                pause = next_poll_delay(self.view, self.policy, self._clock.now() if live else math.inf, live)
-                nudged = self._clock.wait(self._wake, min(pause, remaining()))
-        finally:
-            if hints and not forked():
-                hints.close()
-
-    def nudge(self) -> None:
-        """Make a running `campaign` or `observe` poll immediately. This never affects who is elected."""
-        self._reset_if_forked()
-        self._wake.set()
+        if remaining() > 0:
+            raise NotElected(f"{self.name}: the campaign was stopped")
+        raise NotElected(f"{self.name}: not elected within {timeout:g} s")
 
     def observe(self, stop: threading.Event | None = None) -> Iterator[Leader | None]:
         """Yield the current leader, and again on every change, until `stop` is set. None means there is no leader.
@@ -483,9 +382,6 @@ class Candidate:
                 if leader != seen:
                     seen = leader
                     yield leader
-
-    def _has_leader(self, record: Record) -> bool:
-        return record.state is State.HELD and self._clock.now() < self.view.free_at(self.policy)
 
     def _leader(self) -> Leader | None:
         record = self.view.record

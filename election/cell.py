@@ -45,10 +45,12 @@ class LeaseCell:
     """
 
     def __init__(self, register: Register, name: str) -> None:
-        self.register, self.name = register, name
+        self.register = register
+        self.name = name
         self.id = uuid.uuid4().hex
         self._writes = itertools.count(1)
-        self._host, self._pid = socket.gethostname()[:64], os.getpid()
+        self._host = socket.gethostname()[:64]
+        self._pid = os.getpid()
         self._known_orders: Mapping[str, Any] = {}
 
     def read(self) -> tuple[Record | None, Any]:
@@ -70,7 +72,8 @@ class LeaseCell:
         Raises:
             StoreUnavailable: as for `swap`.
         """
-        if record.state is not State.VACANT or self._known_orders.keys() <= record.orders.keys():
+        has_all_orders = self._known_orders.keys() <= record.orders.keys()
+        if record.state is not State.VACANT or has_all_orders:
             return False
         with contextlib.suppress(BadPolicy):  # another writer has filled the record to the last byte
             self.swap(replace(record, orders={**self._known_orders, **record.orders}), version)
@@ -114,7 +117,9 @@ class LeaseCell:
 
     def generation(self, version: Any) -> str:
         """Return the store generation of `version`, or "" for None."""
-        return "" if version is None else self.register.generation(version)
+        if version is None:
+            return ""
+        return self.register.generation(version)
 
     def forgotten(self, fence: int, over: Any) -> Record:
         """Build the vacant record that replaces an unreadable one, without writing it.
@@ -160,7 +165,9 @@ class LeaseCell:
         vacant = self.record(fence, State.VACANT, ttl=ttl, note=note, before=before)
         vacant = replace(vacant, orders={**self._known_orders, **vacant.orders})
         version = self.swap(vacant, None)
-        return None if version is None else (vacant, version)
+        if version is None:
+            return None
+        return vacant, version
 
 
 def read_record(register: Register, name: str) -> tuple[Record | None, Any]:
@@ -173,7 +180,9 @@ def read_record(register: Register, name: str) -> tuple[Record | None, Any]:
         BadRecord: the cell does not hold a valid lease.
     """
     cell = register.read(name)
-    return (None, None) if cell is None else (decode_cell(register, name, cell), cell.version)
+    if cell is None:
+        return None, None
+    return decode_cell(register, name, cell), cell.version
 
 
 def decode_cell(register: Register, name: str, cell: Cell) -> Record:
@@ -269,7 +278,9 @@ def look(register: Register, name: str) -> Record | None:
     """
     shard = with_default_methods(register.shard(check_name(name)))
     cell = shard.read(name)
-    return decode_for_report(shard, name, cell) if cell else None
+    if cell is None:
+        return None
+    return decode_for_report(shard, name, cell)
 
 
 def ask_to_resign(register: Register, name: str, *, clock: Clock | None = None) -> Record | None:
@@ -288,7 +299,9 @@ def ask_to_resign(register: Register, name: str, *, clock: Clock | None = None) 
     """
 
     def ask(record: Record) -> Record | None:
-        return replace(record, asked=True) if record.state is State.HELD else None
+        if record.state is not State.HELD:
+            return None
+        return replace(record, asked=True)
 
     return _rewrite(register, name, ask, clock)
 

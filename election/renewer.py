@@ -29,6 +29,7 @@ from election.runtime.backup_renewer import BackupRenewer
 from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
 from election.runtime.overrides import new_thread
 from election.term import LeaseTerm, Renewal
+from election.term_watch import TermWatch
 
 log = logging.getLogger("election")
 
@@ -76,16 +77,16 @@ class LeaseRenewer:
         """Renew `term` until it ends."""
         watch = TermWatch(term, next(self._counter))
         with self._lock:
-            self._watches[term] = self._by_number[watch.number] = watch
+            self._watches[term] = watch
+            self._by_number[watch.number] = watch
             self._push(self._renewals, term.renew_at, watch.number)
-            self._schedule_poll(
-                watch, self._clock.now() + max(term.policy.poll, len(self._renewals) / MAX_POLLS_PER_SECOND)
-            )
-            first = watch.number in (self._renewals[0][2], self._polls[0][2])
+            poll_in = max(term.policy.poll, len(self._renewals) / MAX_POLLS_PER_SECOND)
+            self._schedule_poll(watch, self._clock.now() + poll_in)
+            is_due_first = watch.number in (self._renewals[0][2], self._polls[0][2])
         watch.hints = term.register.watch(term.name, functools.partial(self._on_hint, weakref.ref(term)))
         term.lost.subscribe(functools.partial(self._drop_if_ended, term))
         self._drop_if_ended(term)  # it may already have ended
-        if first:
+        if is_due_first:  # the thread is sleeping until a later time
             self._wake.set()
 
     keep = add
@@ -94,9 +95,11 @@ class LeaseRenewer:
     def _on_hint(self, term_ref: "weakref.ref[LeaseTerm]") -> None:
         """Schedule a poll in response to a change notification. Runs in one of the store's threads."""
         term = term_ref()
+        if term is None:
+            return
         with self._lock:
-            watch = self._watches.get(term) if term else None
-            if term is None or watch is None:
+            watch = self._watches.get(term)
+            if watch is None:
                 return
             watch.pending_hints += 1
             if watch.pending_hints > 1:  # a poll is already scheduled
@@ -110,7 +113,7 @@ class LeaseRenewer:
         """Push a watch onto one of the heaps. The caller holds the lock."""
         heapq.heappush(heap, (when, next(self._counter), number))
 
-    def _schedule_poll(self, watch: "TermWatch", when: float) -> None:
+    def _schedule_poll(self, watch: TermWatch, when: float) -> None:
         """Schedule the next poll, superseding the previous one. The caller holds the lock."""
         watch.poll_at = when
         self._push(self._polls, when, watch.number)
@@ -126,7 +129,8 @@ class LeaseRenewer:
         if term.crash_mark:  # an expired term may never be resigned
             term.crash_mark.remove()
         with self._lock:
-            if not (watch := self._watches.pop(term, None)):
+            watch = self._watches.pop(term, None)
+            if watch is None:
                 return
             del self._by_number[watch.number]
             if len(self._renewals) > 2 * len(self._watches) + MAX_STALE_ENTRIES:
@@ -141,9 +145,10 @@ class LeaseRenewer:
         """Close the subscriptions that are due, and the oldest ones if there are too many."""
         while True:
             with self._lock:
-                if not self._closing_hints or (
-                    self._closing_hints[0][0] > now and len(self._closing_hints) <= MAX_STALE_ENTRIES
-                ):
+                if not self._closing_hints:
+                    return
+                is_due = self._closing_hints[0][0] <= now
+                if not is_due and len(self._closing_hints) <= MAX_STALE_ENTRIES:
                     return
                 _, name, hints = self._closing_hints.popleft()
             try:
@@ -167,30 +172,39 @@ class LeaseRenewer:
         # Poll one lease at a time, so that a renewal never waits for more than one poll.
         while self._poll_next(started):
             self._renew_all()
+        next_due = None
         with self._lock:
-            next_due = min(heap[0][0] for heap in (self._renewals, self._polls) if heap) if self._renewals else None
-        self._close_hints(math.inf if next_due is None else started)
+            if self._renewals:
+                next_due = min(heap[0][0] for heap in (self._renewals, self._polls) if heap)
+        if next_due is None:  # the thread is about to exit, so nothing would close them later
+            self._close_hints(math.inf)
+        else:
+            self._close_hints(started)
         return next_due
 
     def _renew_all(self) -> None:
-        now, store_failed = self._clock.now(), False
+        now = self._clock.now()
+        store_failed = False
         while batch := self._pop_due(now):
             # After a failure, skip the remaining batches: each would wait for its own timeout.
             due_times = {} if store_failed else self._renew(batch)
             store_failed = len(due_times) < len(batch)
             with self._lock:
                 for term in batch:
-                    if watch := self._watches.get(term):  # it may have ended in the meantime
+                    watch = self._watches.get(term)
+                    if watch:  # it may have ended in the meantime
                         self._push(self._renewals, due_times.get(term) or term.retry_at(now), watch.number)
 
     def _pop_due(self, now: float) -> list[LeaseTerm]:
         """Return the next batch. Once one term is due, those due within 1% of a TTL are renewed with it."""
-        batch, ended = list[LeaseTerm](), list[LeaseTerm]()
+        batch = list[LeaseTerm]()
+        ended = list[LeaseTerm]()
         with self._lock:
             horizon = now
             while self._renewals and self._renewals[0][0] <= horizon and len(batch) < MAX_BATCH_SIZE:
                 number = heapq.heappop(self._renewals)[2]
-                if not (watch := self._by_number.get(number)):
+                watch = self._by_number.get(number)
+                if watch is None:  # the entry of an ended term
                     continue
                 term = watch.term
                 if not term.valid:
@@ -236,10 +250,10 @@ class LeaseRenewer:
                     self._log_outcome(term, exc)
             # Each of these needs its own round trips, so they go last.
             for term in rejected:
-                if next_due := self._renew_alone(term):
-                    due[term] = next_due
-                else:
-                    break
+                next_due = self._renew_alone(term)
+                if not next_due:
+                    break  # the store is down, and each of the rest would wait for its own timeout
+                due[term] = next_due
         return due
 
     def _renew_alone(self, term: LeaseTerm) -> float | None:
@@ -267,9 +281,10 @@ class LeaseRenewer:
         elif self._failing and not error:
             log.info("%s: renewed again", term.name, extra=Event(EventKind.RENEWED, term.name, term.fence).fields)
         self._failing = error is not None
-        self._polls_paused_until = (
-            self._clock.now() + OUTAGE_POLL_PAUSE_SECONDS if isinstance(error, StoreUnavailable) else -math.inf
-        )
+        if isinstance(error, StoreUnavailable):
+            self._polls_paused_until = self._clock.now() + OUTAGE_POLL_PAUSE_SECONDS
+        else:
+            self._polls_paused_until = -math.inf
 
     def _poll_next(self, until: float) -> bool:
         """Run one poll that is due by `until`, renewing the lease if it has changed. Return whether one was due."""
@@ -282,11 +297,14 @@ class LeaseRenewer:
                 return True  # the term has ended, or this poll was superseded
             term = watch.term
             renewal_due = self._renewals[0][0] if self._renewals else term.renew_at
-            pending_hints, watch.pending_hints, watch.poll_at = watch.pending_hints, 0, math.inf
+            pending_hints = watch.pending_hints
+            watch.pending_hints = 0
+            watch.poll_at = math.inf
             min_interval = len(self._renewals) / MAX_POLLS_PER_SECOND
         if not term.valid:
             return True
-        now, interval = self._clock.now(), max(watch.interval(), min_interval)
+        now = self._clock.now()
+        interval = max(watch.interval(), min_interval)
         due = term.written_at + interval  # a recent write counts as a poll
         if pending_hints and term.writing:
             # Wait until it is known whether our own write caused the hint.
@@ -307,7 +325,9 @@ class LeaseRenewer:
         """Poll unless that could delay a renewal. Return the next poll time and the number of unhandled hints."""
         # An unreachable store must not cost one timeout per lease, and a slow one must not delay a renewal.
         if now + 2 * self._round_trip >= renewal_due or now < self._polls_paused_until:
-            return now + (min(interval, term.policy.poll) if pending_hints else interval), pending_hints
+            if pending_hints:  # the record has probably changed, so try again soon
+                return now + min(interval, term.policy.poll), pending_hints
+            return now + interval, 0
         try:
             with term.renewal_lock:
                 unchanged = term.resigned or term.is_unchanged()
@@ -332,47 +352,9 @@ class LeaseRenewer:
                 continue
             started = self._clock.now()  # later than `next_due` if the store was slow
             self._clock.wait(self._wake, next_due - started)
-            if (late := self._clock.now() - max(started, next_due)) > STALL_LOG_SECONDS:
+            late = self._clock.now() - max(started, next_due)
+            if late > STALL_LOG_SECONDS:
                 log.info("this process stalled for %.1f s: it was suspended or starved of CPU time", late)
-
-
-class TermWatch:
-    """The polling schedule and pending change notifications of one term."""
-
-    def __init__(self, term: LeaseTerm, number: int) -> None:
-        self.term, self.number = term, number
-        self.hints: Hints | None = None
-        self.pending_hints = 0
-        """The number of hints received since the last poll started."""
-        self.bucket_full_at = 0.0
-        """The state of the hint rate limiter: see `after_hint`."""
-        self.poll_at = math.inf
-        """When the next poll is scheduled; infinite while a poll is in progress."""
-        # The send time of the last write whose hint was recognized. Initially that is the takeover, whose hint
-        # preceded this watch.
-        self._echoed_write = term.written_at
-
-    def interval(self) -> float:
-        """Return the seconds between polls, which is the same as for a standby."""
-        try:
-            live = self.hints is not None and self.hints.live
-        except Exception:  # a custom store may raise anything
-            log.exception("%s: cannot check the change subscription", self.term.name)
-            live = False
-        return self.term.policy.poll * (HINTED_POLL_FACTOR if live else 1)
-
-    def is_echo(self, pending_hints: int, now: float) -> bool:
-        """Return whether the pending hints were caused only by the leader's own last write.
-
-        Every write causes one hint, so a single hint within a poll interval of a write is attributed to that write.
-        A foreign write in the same interval causes a second hint, which triggers a poll. If one of the two hints is
-        lost, the next regular poll finds the change.
-        """
-        written = self.term.written_at
-        if pending_hints > 1 or written == self._echoed_write or now >= written + self.term.policy.poll:
-            return False
-        self._echoed_write = written
-        return True
 
 
 def _send_renewals(register: Register, renewals: list[Renewal]) -> list[Any | StoreUnavailable | None]:
@@ -411,7 +393,8 @@ def renew_in_background(register: Register, term: LeaseTerm) -> None:
         weakref.finalize(register, _renewers.pop, id(register), None).atexit = False
     if renewer.forked():
         # The parent's thread does not exist in a forked child, and the child must not renew the parent's terms.
-        renewer = _renewers[id(register)] = new
+        renewer = new
+        _renewers[id(register)] = new
     renewer.add(term)
     warn_if_uwsgi_will_fork()
     renewer.start()

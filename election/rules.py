@@ -44,14 +44,20 @@ class View:
         """
         if record is None:
             return replace(self, record=None, version=None, since=received, marked_until=None)
-        known = self.record is not None and (self.record.key, self.generation) == (record.key, generation)
-        since = self.since if known else received
-        fence, ttl = max(self.fence, record.fence), max(self.ttl, record.ttl)
-        return View(record, version, since, fence, ttl, self.attempt, generation, self.marked_until if known else None)
+        since = received
+        marked_until = None
+        is_same_write = self.record is not None and self.record.key == record.key and self.generation == generation
+        if is_same_write:  # the holder has not renewed, so the wait goes on
+            since = self.since
+            marked_until = self.marked_until
+        fence = max(self.fence, record.fence)
+        ttl = max(self.ttl, record.ttl)
+        return View(record, version, since, fence, ttl, self.attempt, generation, marked_until)
 
     def after_trying(self, attempt: tuple[int, float] | None) -> "View":
         """Return a copy of this view with a new `attempt`."""
-        record, version = self.record, self.version
+        record = self.record
+        version = self.version
         return View(record, version, self.since, self.fence, self.ttl, attempt, self.generation, self.marked_until)
 
     @property
@@ -67,17 +73,21 @@ class View:
 
     def with_mark(self, until: float | None, now: float) -> "View":
         """Return the view after finding at `now` that the holder's mark frees the record at `until` (rule 14)."""
-        return replace(self, marked_until=None if until is None else max(until, now))
+        if until is None:
+            return replace(self, marked_until=None)
+        return replace(self, marked_until=max(until, now))
 
     def free_at(self, policy: LeasePolicy) -> float:
         """Return when the lease becomes free if the record does not change (rules 3, 4, 5, 14)."""
         if self.record is None or self.record.state is State.OPEN:
             return self.since
-        # A vacant record does not reveal the TTL of the lost lease, so assume the longest ever observed.
-        ttl = max(policy.ttl, self.ttl) if self.record.state is State.VACANT else self.record.ttl
-        expiry = self.since + policy.distrusted(ttl)
-        marked = self.marked_until if self.record.state is State.HELD else None
-        return expiry if marked is None else min(expiry, marked)
+        if self.record.state is State.VACANT:
+            # A vacant record does not reveal the TTL of the lost lease, so assume the longest ever observed.
+            return self.since + policy.distrusted(max(policy.ttl, self.ttl))
+        expiry = self.since + policy.distrusted(self.record.ttl)
+        if self.marked_until is None:
+            return expiry
+        return min(expiry, self.marked_until)
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,10 +152,14 @@ def next_poll_delay(view: View, policy: LeasePolicy, now: float, live: bool) -> 
     send one, so `fast_failover` does not rely on hints.
     """
     if policy.fast_failover:
-        return policy.poll if view.marked_until is None else min(policy.poll, MARK_CHECK_SECONDS)
-    led = view.record is not None and view.record.state is State.HELD
+        if view.marked_until is None:  # the holder has no mark on this host
+            return policy.poll
+        return min(policy.poll, MARK_CHECK_SECONDS)
+    is_held = view.record is not None and view.record.state is State.HELD
     free_in = view.free_at(policy) - now
-    return min(HINTED_POLL_FACTOR * policy.poll, free_in) if live and led and free_in > 0 else policy.poll
+    if live and is_held and free_in > 0:
+        return min(HINTED_POLL_FACTOR * policy.poll, free_in)
+    return policy.poll
 
 
 def after_hint(full: float, policy: LeasePolicy, now: float) -> tuple[float, float]:
@@ -177,12 +191,18 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
     response to `Ask`, or None if it has not been asked.
     """
     record = view.record
+
+    # 1. An empty cell proves nothing, because the store may have lost a leader's record.
     if record is None:
         return PostVacancy(fence=view.fence)
+
+    # 2. Our own takeover may have landed although it timed out.
     if view.attempt is not None and is_own_takeover(view, me):
         sent = view.attempt[1]
         if now < sent + policy.trusted and record.state is State.HELD:
             return Adopt(sent)
+
+    # 3. Take a lease that is free, or that the store vouches has no leader.
     free_at = view.free_at(policy)
     # `remembers` only rules out lost records. A forgotten record was overwritten or restored from another generation,
     # so its holder may still be active whatever the store responds.
@@ -194,6 +214,8 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
         # Always include the wall clock: this record may have been rewritten late, after the store lost the record of
         # a later leader that this candidate never observed.
         return Take(fence=max(view.fence + 1, record.fence + 1, wall_ms))
+
+    # 4. Otherwise wait, after giving the store one chance to vouch.
     if may_skip_wait and remembers is None:
         return Ask(seconds=policy.distrusted(max(policy.ttl, view.ttl)), witness_only=record.foreign)
     return Wait(until=free_at)

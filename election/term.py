@@ -39,7 +39,9 @@ Note = Mapping[str, Any] | Callable[[float], Mapping[str, Any]]
 
 def metadata_at(metadata: Note, now: float) -> Mapping[str, Any]:
     """Return the metadata to write at time `now`."""
-    return metadata(now) if callable(metadata) else metadata
+    if callable(metadata):
+        return metadata(now)
+    return metadata
 
 
 class LeaseTerm:
@@ -74,8 +76,12 @@ class LeaseTerm:
         """The fencing token: larger than the token of every earlier term of this lease."""
         self.lost = LostEvent(self)
         """Set when the work must stop, because the lease has ended or the leader was asked to resign."""
-        self._cell, self._lease, self._metadata, self._clock = cell, lease, note, clock
-        self._on_open, self._on_event = on_open, on_event
+        self._cell = cell
+        self._lease = lease
+        self._metadata = note
+        self._clock = clock
+        self._on_open = on_open
+        self._on_event = on_event
         self._record = lease.record  # includes the orders seen at the last read
         self._encoder: Callable[[Mapping[str, Any]], bytes] | None = None
         self._encoder_generation = ""  # the store generation that `_encoder` writes
@@ -116,7 +122,9 @@ class LeaseTerm:
 
     def remaining(self) -> float:
         """Return the seconds until the lease expires unless it is renewed; 0.0 if the term has ended."""
-        return max(0.0, self._lease.deadline - self._clock.now()) if self.valid else 0.0
+        if not self.valid:
+            return 0.0
+        return max(0.0, self._lease.deadline - self._clock.now())
 
     @property
     def reason(self) -> str:
@@ -125,7 +133,9 @@ class LeaseTerm:
             return "this process is a fork of the leader"
         if self._end_reason:
             return self._end_reason
-        return self._stop_reason if self.valid else expired(self._lease)
+        if not self.valid:
+            return expired(self._lease)
+        return self._stop_reason
 
     def check(self) -> None:
         """Raise if the work must stop.
@@ -151,7 +161,8 @@ class LeaseTerm:
         """
         if self.valid:  # false in a forked child, where the inherited lock may never be released
             with self._writing:
-                before, self._metadata = self._metadata, note
+                before = self._metadata
+                self._metadata = note
                 try:
                     self._write(note)
                 except BadPolicy:
@@ -164,7 +175,7 @@ class LeaseTerm:
         """Include an order in this term's next write. It is dropped if another process changes the orders first."""
         if self.valid:
             with self._writing:
-                self._record, self._encoder = replace(self._record, orders={**self.orders, name: value}), None
+                self._set_record(replace(self._record, orders={**self.orders, name: value}))
 
     def resign(self, *, silent: bool = False) -> bool:
         """End the term and release the lease, so that another candidate can take over immediately.
@@ -180,8 +191,11 @@ class LeaseTerm:
         if self._forked():
             return True
         with self._writing:
-            already_resigned, self.resigned = self.resigned, True
-            was_leading, lease, responded = self.valid and not silent, self._lease, True
+            already_resigned = self.resigned
+            self.resigned = True
+            was_leading = self.valid and not silent
+            lease = self._lease
+            responded = True
             # Stop leading first: once the record is open, another candidate may take the lease.
             self._end("resigned")
             try:
@@ -202,20 +216,24 @@ class LeaseTerm:
 
     def _release(self, lease: Lease) -> None:
         """Replace this term's record, or the vacant record that replaced it after a loss, with an open one."""
-        metadata, expected = metadata_at(self._metadata, self._clock.now()), lease.version
+        metadata = metadata_at(self._metadata, self._clock.now())
+        expected = lease.version
         record = self._cell.record(
             self.fence, State.OPEN, ttl=lease.policy.ttl, note=metadata, before=self._record, over=expected
         )
-        while (version := self._cell.swap(record, expected)) is None:
+        version = self._cell.swap(record, expected)
+        while version is None:
             found, expected = self._cell.read()
             # Never write to an empty cell: the write could land late, after a later leader's record was lost too.
             # Never replace a vacant record after the deadline: it may stand for a later leader who is still active.
             if found is None or self._clock.now() >= lease.deadline:
                 return
             # Ignore `seq`: a renewal that timed out may have landed.
-            if (found.holder, found.fence) != (record.holder, record.fence) and found.state is not State.VACANT:
+            is_ours = (found.holder, found.fence) == (record.holder, record.fence)
+            if not is_ours and found.state is not State.VACANT:
                 return
             record = replace(merge_orders(record, found), store=self._cell.generation(expected))
+            version = self._cell.swap(record, expected)
         self._on_open(record, version)
 
     def renew(self, *, changed: bool = False) -> float:
@@ -249,7 +267,8 @@ class LeaseTerm:
         """
         lease = self._lease
         found, version = read_record(register, self.name)
-        if found is None or found.state is not State.HELD or found.key[:2] != lease.record.key[:2]:
+        is_ours = found is not None and (found.holder, found.fence) == (lease.record.holder, self.fence)
+        if found is None or found.state is not State.HELD or not is_ours:
             return False  # leave the decision to `renew`
         sent = self._clock.now()
         written = register.swap(self.name, self._cell.with_next_seq(found).encode(), version)
@@ -271,7 +290,8 @@ class LeaseTerm:
         if not self._writing.acquire(blocking=False):
             return None
         try:
-            lease, sent = self._lease, self._clock.now()
+            lease = self._lease
+            sent = self._clock.now()
             data = self._encode(metadata_at(self._metadata, sent), lease.version)
             return Renewal(self, lease, sent, Swap(self.name, data, lease.version))
         finally:
@@ -351,11 +371,15 @@ class LeaseTerm:
         return self.renew_from_real_thread(register)
 
     def _write(self, metadata: Note, *, changed: bool = False) -> None:
+        """Renew the lease with this note, until that succeeds or the term ends. The caller holds `_writing`."""
         expected = None if changed else self._lease.version
         while self.valid:
-            lease, sent = self._lease, self._clock.now()
+            lease = self._lease
+            sent = self._clock.now()
             written = metadata_at(metadata, sent)
-            # `expected` is None if the cell is known to have changed, or if another writer filled the empty cell first.
+
+            # 1. Write over the version that we know. There is none if the cell is known to have changed, or if another
+            # writer filled the empty cell first.
             if expected is not None:
                 version = self.register.swap(self.name, self._encode(written, expected), expected)
                 if version is not None:
@@ -363,17 +387,28 @@ class LeaseTerm:
                 if self._lease is not lease:  # a batched renewal was confirmed in the meantime
                     expected = self._lease.version
                     continue
+
+            # 2. The cell has changed. The lease may still be ours: an operator wrote to it, or the store lost it.
             found, expected = self._cell.read()
             verdict = reconcile(lease, found, self._clock.now())
             if isinstance(verdict, Lost):
                 return self._end(verdict.reason)
             if verdict.asked:
                 self.ask_to_stop(RESIGN_REQUESTED)
+
+            # 3. Prepare the next round, which must keep the operator's orders.
             if found is None:
                 expected = self._post_vacancy(written)
-            elif (record := merge_orders(self._record, found)) != self._record:
-                self._record, self._encoder = record, None
+                continue
+            merged = merge_orders(self._record, found)
+            if merged != self._record:
+                self._set_record(merged)
         return None
+
+    def _set_record(self, record: Record) -> None:
+        """Change what the following writes contain. The caller holds `_writing`."""
+        self._record = record
+        self._encoder = None  # it has the previous record built in
 
     def _encode(self, metadata: Mapping[str, Any], over: Any) -> bytes:
         """Encode the next record, with a new sequence number, to replace the version `over`."""
@@ -397,11 +432,15 @@ class LeaseTerm:
     def _post_vacancy(self, metadata: Mapping[str, Any]) -> Any | None:
         """Write a vacant record to the empty cell and return its version, or None if another writer was first."""
         posted = self._cell.post_vacancy(self.fence, ttl=self.policy.ttl, note=metadata, before=self._record)
-        return posted[1] if posted else None
+        if posted is None:
+            return None
+        _record, version = posted
+        return version
 
     def _emit_renewed(self, started: float) -> None:
         if self._on_event and self.valid:
-            took, until = self._clock.now() - started, self._lease.deadline
+            took = self._clock.now() - started
+            until = self._lease.deadline
             emit_event(self._on_event, Event(EventKind.RENEWED, self.name, self.fence, seconds=took, until=until))
 
     def _emit_renewal_failed(self, exc: ElectionError) -> None:

@@ -94,7 +94,8 @@ class Run:
         clock: Clock,
         resign: Callable[[LeaseTerm], object] = lambda lease: lease.resign(),
     ) -> None:
-        self.group, self.grace = group, grace
+        self.group = group
+        self.grace = grace
         self.failure: BaseException | None = None
         """The exception that stopped the run, such as the job's `SystemExit`."""
         self.foreground = False
@@ -103,9 +104,12 @@ class Run:
         """The shared event loop, if this run has async jobs."""
         self._early_exit_deadline = -math.inf
         """If the interpreter exits before this time, the script probably forgot to wait."""
-        self._clock, self._forked = clock, fork_detector()
+        self._clock = clock
+        self._forked = fork_detector()
         self._finish_callbacks = list[Callable[[], object]]()
-        self._stop, self._wake, self._drained = threading.Event(), threading.Event(), threading.Event()
+        self._stop = threading.Event()
+        self._wake = threading.Event()
+        self._drained = threading.Event()
         self._threads = set[threading.Thread]()
         self._supervisor = JobSupervisor(
             group,
@@ -172,7 +176,8 @@ class Run:
 
         With `finish_on_stop`, the first call starts no new jobs and interrupts running ones only after `grace`.
         """
-        grace = self.grace if grace is None else grace
+        if grace is None:
+            grace = self.grace
         drains = self.finish_on_stop and not self._stop.is_set()
         self._supervisor.start_no_more_jobs(reason)  # before reading `busy`, so that no job slips in between
         self._wake.set()
@@ -238,7 +243,9 @@ class Run:
         """Wait for the jobs to return. After a failure, wait at most `grace`, because `process` must re-raise it."""
         deadline = self._clock.now() + self.grace
         while self._has_running_work():
-            remaining = deadline - self._clock.now() if self.failure else math.inf
+            remaining = math.inf
+            if self.failure:
+                remaining = deadline - self._clock.now()
             if remaining <= 0:
                 self.give_up()
                 return
@@ -250,7 +257,8 @@ class Run:
         log.info("%s: stopped", self.group)
 
     def _finish(self) -> None:
-        callbacks, self._finish_callbacks = self._finish_callbacks, []
+        callbacks = self._finish_callbacks
+        self._finish_callbacks = []  # a run with an abandoned job finishes twice
         for callback in callbacks:
             callback()
 
@@ -283,11 +291,14 @@ class Run:
         self._log_failure(exc)
 
     def _log_failure(self, exc: BaseException) -> None:
-        expected = isinstance(exc, ElectionError)  # its message is enough, without a traceback
         level = logging.INFO if is_success_exit(exc) else logging.CRITICAL
-        trace = None if expected or isinstance(exc, SystemExit) else exc
-        shown = exc if expected else safe_repr(exc)
-        log.log(level, "%s: stopping the %s: %s", self.group, self.kind, shown, exc_info=trace)
+        text = "%s: stopping the %s: %s"
+        if isinstance(exc, ElectionError):  # its message is enough, without a traceback
+            log.log(level, text, self.group, self.kind, exc)
+        elif isinstance(exc, SystemExit):
+            log.log(level, text, self.group, self.kind, safe_repr(exc))
+        else:
+            log.log(level, text, self.group, self.kind, safe_repr(exc), exc_info=exc)
 
 
 _started: weakref.WeakKeyDictionary[Run, None] = weakref.WeakKeyDictionary()
@@ -320,7 +331,8 @@ def print_if_no_logging(run: Run, text: str) -> None:
 
 def started_runs() -> list[Run]:
     """Return the runs that have started and that `stop_runs` has not yet waited for."""
-    return [run for ref in _started.keyrefs() if (run := ref())]  # iterating directly fails if a run starts meanwhile
+    runs = [ref() for ref in _started.keyrefs()]  # iterating directly fails if a run starts meanwhile
+    return [run for run in runs if run]
 
 
 def current_run() -> Run:
@@ -365,7 +377,8 @@ def _stop_and_wait(runs: Iterable[Run], reason: str, grace: float | None) -> lis
     alive = [run for run in runs if run.alive]
     timeouts = [run.shut_down(reason, grace) for run in alive]
     now = SystemClock().now
-    asked_at, waited_for = now(), list[Run]()
+    asked_at = now()
+    waited_for = list[Run]()
     for run, timeout in zip(alive, timeouts, strict=True):
         if not run.is_inside() and not run.hangs:
             join_thread(run.thread, max(0.0, asked_at + timeout - now()))
@@ -388,7 +401,9 @@ def is_unfinished(run: Run) -> bool:
 
 def job_children(run: Run) -> set[int]:
     """Return the child processes that the threads of a run have started."""
-    threads = [run.thread, *tuple(run._threads), *([run.loop.thread] if run.loop else [])]
+    threads = [run.thread, *tuple(run._threads)]
+    if run.loop:
+        threads.append(run.loop.thread)
     return children_of_threads(thread.native_id for thread in threads if thread.is_alive())
 
 

@@ -37,12 +37,14 @@ class LeaseRun(Run):
         super().__init__(group, grace, clock, self._resign)
         self._takeovers = TakeoverLog(clock)
         self._candidate: Candidate | None = None
-        self._rng, self._bad_record = rng, LogThrottle(log, clock)
+        self._rng = rng
+        self._bad_record = LogThrottle(log, clock)
 
     def _campaign(self) -> None:
         """Win and serve terms until the run is stopped. An unreadable record is logged and retried."""
         assert self._candidate
-        candidate, policy = self._candidate, self._candidate.policy
+        candidate = self._candidate
+        policy = self._candidate.policy
         plan = self._takeovers.observing(self._plan, candidate.id)
         while not self._stop.is_set():
             with_retries = retrying(
@@ -86,7 +88,9 @@ class LeaseRun(Run):
 
     def observation(self, name: str) -> Observation | None:
         """See `Run.observation`."""
-        seen = self._candidate.observation(self.lead) if self._candidate else None
+        if self._candidate is None:
+            return None
+        seen = self._candidate.observation(self.lead)
         if seen and self.hangs:
             return replace(seen, stuck=True)
         return seen

@@ -70,7 +70,8 @@ class JobWatch(LeaseWatch):
         priority: int = 0,
     ) -> None:
         super().__init__(job.name, register, policy, clock, on_event)
-        self.job, self.rules = job, job.rules
+        self.job = job
+        self.rules = job.rules
         server = register.shard(job.name)
         self.agenda = TickAgenda(job.rules, policy, clock, server.remembers, address_of(server))
         self.recorder = RunRecorder(job.name, history)
@@ -102,23 +103,38 @@ class JobWatch(LeaseWatch):
         self.agenda.learn(view, me)
         self.recorder.observe(view, me)
         self.preference.observe(view.record)
+        # If our takeover has landed after a timeout, the record already names our assignment, so keep it.
         if self.assignment is None or not is_own_takeover(view, me):
             self.assignment = self.agenda.take(view)
             # Monitoring reads an expired lease as a dead leader, and ignores a retired job. An election corrects both.
             if view.record and (view.record.state is State.HELD or is_retired(view.record)):
                 self.assignment = replace(self.assignment, needs_write=True)
+        self._update_yield(view, self.assignment, now)
+
+        if self.abandoned or not self.assignment.needs_write:
+            return None
+        # A write that only records skips needs no thread, and no other process would do it better.
+        if self.assignment.run and not (has_room() and now >= self._may_run_at):
+            return None
+        return self.assignment.note
+
+    def _update_yield(self, view: View, assignment: Assignment, now: float) -> None:
+        """Start the others' head start when a tick becomes due, and again whenever the lease changes hands."""
         term = (view.record.fence, view.record.state) if view.record else None
-        if not self.assignment.run:
+        if not assignment.run:
             self.yield_until = math.inf
         elif self.yield_until == math.inf or term != self._yield_term:
-            self.yield_until, self._yield_term = now + self._yield_seconds(view, self.assignment.number), term
-        allowed = not self.abandoned and (not self.assignment.run or (has_room() and now >= self._may_run_at))
-        return self.assignment.note if self.assignment.needs_write and allowed else None
+            self.yield_until = now + self._yield_seconds(view, assignment.number)
+            self._yield_term = term
 
     def _yield_seconds(self, view: View, tick: int) -> float:
         """Return how many seconds to leave this tick to other processes."""
-        policy, following = self.candidate.policy, self.rules.following(tick)
-        longest = policy.ttl / 2 if following is None else min(policy.ttl, (following - tick) / 1000) / 2
+        policy = self.candidate.policy
+        following = self.rules.following(tick)
+        longest = policy.ttl / 2
+        if following is not None:  # a lone process must still get to this tick before the next one
+            interval = (following - tick) / 1000
+            longest = min(longest, interval / 2)
         after_failures = failure_backoff(self.health.failures, poll=policy.poll, longest=longest)
         return self.preference.delay(view.record, after_failures, poll=policy.poll, longest=longest)
 
@@ -133,22 +149,27 @@ class JobWatch(LeaseWatch):
             return None
         record = self.candidate.view.record
         is_renewed = record and record.state is State.HELD and tick_ms() - record.at_ms < record.ttl_ms / 2
-        return None if is_renewed else self.assignment.state
+        if is_renewed:
+            return None
+        tick: Tick = self.assignment.state
+        return tick
 
     def schedule_next_read(self, free: bool, now: float, min_wait: float) -> None:
         """Schedule the next read after one that did not win the lease. Retry a held lease after `min_wait` seconds."""
         assert self.assignment is not None
-        needs_write, run = self.assignment.needs_write, self.assignment.run
+        needs_write = self.assignment.needs_write
+        run = self.assignment.run
         # Wake at the next tick even if another process is running the job: it may have finished by then.
         due = self.agenda.due(tick_ms() if needs_write else 0)
-        self.due, self.retry_at = math.inf if due is None else due, math.inf
+        self.due = math.inf if due is None else due
+        self.retry_at = math.inf
         if self.abandoned:  # wait until the job has returned
             self.due = math.inf
             return
         if needs_write and run and now < self._may_run_at:
             self.retry_at = self._may_run_at
         elif needs_write and run and not free:
-            self.due = 0.0
+            self.due = 0.0  # first in line for the next free thread
         elif needs_write:  # another process holds the lease, or won the race
             self.retry_at = max(self.candidate.view.free_at(self.candidate.policy), now + min_wait)
 
@@ -207,7 +228,8 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
         self._announcer = announcer
         if announcer:
             self.call_when_finished(announcer.leave)
-        self._max_threads, self.finish_on_stop = threads, finish_on_stop
+        self._max_threads = threads
+        self.finish_on_stop = finish_on_stop
         self._running: dict[JobWatch, Tick] = {}
         """The ticks that were started here. Only the polling thread uses it, and it removes those that have ended."""
         self._runners = {watch.name: self._runner_for(watch) for watch in self._watches}
@@ -260,40 +282,47 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
 
     def _poll_leases(self, store: PolledStore[JobWatch]) -> None:
         """Try the jobs that are due or have changed: the most overdue first, and ties in random order."""
-        now, wall, free = self._clock.now(), tick_ms(), self._has_free_thread()
+        now = self._clock.now()
+        wall = tick_ms()
+        free = self._has_free_thread()
         if self.foreground and not self._supervisor.held and any(watch.abandoned for watch in self._watches):
             # Only now, so that the other jobs could finish.
             self._end_process()
             return
         self._job_list.check_if_due()
-        ready = [
-            watch
-            for watch in store.watches
-            if not watch.lead
-            and (
-                watch.changed
-                or (free and (wall >= watch.due or now >= watch.retry_at) and not self._is_kept_apart(watch))
-            )
-        ]
+
+        def is_ready(watch: JobWatch) -> bool:
+            if watch.lead:
+                return False
+            if watch.changed:
+                return True
+            is_due = wall >= watch.due or now >= watch.retry_at
+            return free and is_due and not self._is_kept_apart(watch)
+
+        ready = [watch for watch in store.watches if is_ready(watch)]
         for watch in sorted(ready, key=lambda watch: (watch.due, random.random())):
             if self._stop.is_set():
                 return
             self._try_job(watch, polled_at=now)
 
     def _seconds_until_next(self, store: PolledStore[JobWatch]) -> float:
-        now, wall, free = self._clock.now(), tick_ms(), self._has_free_thread()
+        now = self._clock.now()
+        wall = tick_ms()
+        free = self._has_free_thread()
         wait = store.next_poll_at - now
         for watch in store.watches:
-            if not (store.outage.failures or watch.lead):
-                if watch.changed:
-                    return 0.0
-                if free and not self._is_kept_apart(watch):
-                    wait = min(wait, (watch.due - wall) / 1000, watch.retry_at - now)
+            if store.outage.failures or watch.lead:  # during an outage, only the backoff sets the pace
+                continue
+            if watch.changed:
+                return 0.0
+            if free and not self._is_kept_apart(watch):
+                wait = min(wait, (watch.due - wall) / 1000, watch.retry_at - now)
         return max(0.0, wait)
 
     def _try_job(self, watch: JobWatch, polled_at: float) -> None:
         """Read a job's lease, and run what is due if we win it."""
-        free, now = self._has_free_thread(), self._clock.now()
+        free = self._has_free_thread()
+        now = self._clock.now()
 
         def has_room() -> bool:
             return free and not self._is_kept_apart(watch)
@@ -304,15 +333,17 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
                 self._job_list.check_after_loss(polled_at)
             return watch.plan(view, has_room, now)
 
-        if lease := self._attempt(watch, plan):
+        lease = self._attempt(watch, plan)
+        if lease:
             assert watch.assignment is not None
             if watch.assignment.run:
                 self._running[watch] = watch.assignment.state
                 self._take(watch, lease)
-            else:
+            else:  # there is only something to record, which needs no thread
                 self._serve(watch, lease)
         elif watch.bad_record.problem:
-            watch.due, watch.retry_at = math.inf, math.inf
+            watch.due = math.inf
+            watch.retry_at = math.inf
         else:
             watch.schedule_next_read(has_room(), now, self._poll_interval)
             watch.preference.bid(watch.candidate)

@@ -103,10 +103,13 @@ class TokenRun(LeaseRun):
         settings: str = "",
     ) -> None:
         super().__init__(worker.group, to_seconds(worker.grace, "grace"), clock, rng)
-        self.announcer, self.finish_on_stop = announcer, worker.finish_on_stop
+        self.announcer = announcer
+        self.finish_on_stop = worker.finish_on_stop
         self._on_event = on_event
         self._preference = Preference(worker.leader_priority, clock)
-        self._worker, self._candidate, self._agenda = worker, candidate, agenda
+        self._worker = worker
+        self._candidate = candidate
+        self._agenda = agenda
         self._assignment: Assignment | None = None
         self._me = candidate.id
         self._rivals = Rivals(candidate.id)
@@ -114,7 +117,8 @@ class TokenRun(LeaseRun):
         self._term_log = TermLog(worker.group, candidate.id, agenda)
         self._eligible_errors = LogThrottle(log, clock)
         self._iteration_length = to_seconds(worker.iteration_length, "iteration_length")
-        self._health, self._head_start = Health(), 0.0
+        self._health = Health()
+        self._head_start = 0.0
         self._recorder = RunRecorder(worker.group, history)
         self.call_when_finished(history.close)
         self._runner = IterationRunner(
@@ -144,9 +148,11 @@ class TokenRun(LeaseRun):
         eligible = not self._stop.is_set() and self._is_eligible()
         self._preference.observe(view.record, eligible=eligible)
         if not eligible:
-            if not self._stop.is_set() and self._clock.now() >= view.free_at(self._worker.policy):
+            is_free = self._clock.now() >= view.free_at(self._worker.policy)
+            if is_free and not self._stop.is_set():
                 self._term_log.leaderless()
             return None
+        # If our takeover has landed after a timeout, the record already names our assignment, so keep it.
         if self._assignment is None or not is_own_takeover(view, self._me):
             self._bid(view.record)
             if self._makes_way(view):
@@ -156,27 +162,37 @@ class TokenRun(LeaseRun):
 
     def _serve(self, lease: LeaseTerm) -> float:
         """Lead for one term: call `on_elected`, run the iterations, release the lease, and call `on_lost`."""
-        assignment, elected_at = self._assignment, self._clock.now()
+        assignment = self._assignment
+        elected_at = self._clock.now()
         assert assignment is not None
         term = Term(lease, assignment)
         with self._supervisor.holding(lease):  # releases the lease on exit
             self._announce(lease)
             self._term_log.elected(self, term)
-            yielded = self._call_on_elected(lease, term, assignment) and self._run_iterations(lease, assignment)
+            yielded = False
+            if self._call_on_elected(lease, term, assignment):
+                yielded = self._run_iterations(lease, assignment)
+            # Read these before the release, which gives every term a reason.
             was_asked = bool(lease.reason)  # e.g. by `politics resign`
             reason = lease.reason or self._end_reason(lease, yielded)
             has_bid = self._preference.end_term(lease, again=not self._agenda.keeps_lease)
         is_routine = reason == ITERATION_OVER_REASON
         self._term_log.ended(term, self._clock.now() - elected_at, reason, is_routine=is_routine)
         self._supervisor.call_hook(self._worker.on_lost, lease, term)  # after the release, because it may be slow
-        pause, self._head_start = waits_after_term(
-            self._health,
-            self._worker.policy,
-            self._iteration_length,
-            rivals=self._rivals.may_exist(has_peers=was_asked or self._has_peers()),
-            jitter=self._rng() if self._health.will_rerun else 0.0,
+        pause = self._hold_back(was_asked=was_asked)
+        if has_bid:  # the others give the bidder a head start, which a pause would waste
+            return 0.0
+        return pause
+
+    def _hold_back(self, *, was_asked: bool) -> float:
+        """Set the head start that others get at the next election, and return the pause before campaigning again."""
+        rivals = self._rivals.may_exist(has_peers=was_asked or self._has_peers())
+        jitter = self._rng() if self._health.will_rerun else 0.0
+        waits = waits_after_term(
+            self._health, self._worker.policy, self._iteration_length, rivals=rivals, jitter=jitter
         )
-        return 0.0 if has_bid else pause
+        self._head_start = waits.head_start
+        return waits.pause
 
     def _call_on_elected(self, lease: LeaseTerm, term: Term, assignment: Assignment) -> bool:
         """Call the hook, and return whether to use this term."""
@@ -198,7 +214,7 @@ class TokenRun(LeaseRun):
         earlier_failures = self._health.failures
         while assignment and self._run_iteration(lease, assignment):
             if self._health.hook_error and assignment.run and self._agenda.keeps_lease:
-                break
+                break  # only a new term calls `on_elected` again
             # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.
             failures = self._health.failures
             if failures > earlier_failures and should_yield(failures, rivals=self._rivals.seen or self._has_peers()):
@@ -235,7 +251,8 @@ class TokenRun(LeaseRun):
 
     def _makes_way(self, view: View) -> bool:
         """Return whether to leave a free lease to a preferred worker, or to one on which the job does not fail."""
-        policy, longest = self._worker.policy, self._iteration_length / 2
+        policy = self._worker.policy
+        longest = self._iteration_length / 2
         delay = self._preference.delay(view.record, self._head_start, poll=policy.poll, longest=longest)
         return bool(delay) and self._clock.now() < view.free_at(policy) + delay
 
@@ -283,4 +300,6 @@ class TokenRun(LeaseRun):
             return f"its work has failed {self._health.failures} times in a row, and others may try"
         if self._preference.is_outbid(lease):
             return "a preferred worker is available"
-        return "not eligible any more" if self._agenda.keeps_lease else ITERATION_OVER_REASON
+        if self._agenda.keeps_lease:
+            return "not eligible any more"
+        return ITERATION_OVER_REASON

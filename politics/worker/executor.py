@@ -38,7 +38,8 @@ def is_done(ending: Ending, retry: bool | Retry, *, reruns_left: bool) -> bool:
             return True
         case Ending.EXITED | Ending.CANNOT_RUN | Ending.OTHER_LEASE_LOST if reruns_left:
             return False
-    return retry is not True
+    retries_without_limit = retry is True
+    return not retries_without_limit
 
 
 class WorkExecutor:
@@ -81,6 +82,7 @@ class WorkExecutor:
         if self.hook_exit:
             return classify_before_job(self.hook_exit, "on_event", stopped=term.lost.is_set())
         job = functools.partial(self._call_job, term, fields)
+        # The outcome must not be kept in a variable here: its traceback refers to this frame, which would be a cycle.
         if self._may_exit:
             return self._supervisor.call(job, term._lease, term.label, limits)
         return without_exit(self._supervisor.call(job, term._lease, term.label, limits))
@@ -113,13 +115,21 @@ class WorkExecutor:
                 log.warning("%s: abandoned %s finally returned after %s", self.group, term.label, took)
                 return
             case Ending.DONE:
-                kind, level, text = EventKind.SLOT_DONE, logging.INFO, f"done in {took}"
+                kind = EventKind.SLOT_DONE
+                level = logging.INFO
+                text = f"done in {took}"
             case Ending.CANCELED:
-                kind, level, text = EventKind.SLOT_INTERRUPTED, logging.WARNING, f"was {CANCELED} after {took}{cause}"
+                kind = EventKind.SLOT_INTERRUPTED
+                level = logging.WARNING
+                text = f"was {CANCELED} after {took}{cause}"
             case Ending.INTERRUPTED | Ending.CANNOT_RUN | Ending.OTHER_LEASE_LOST if not done:
-                kind, level, text = EventKind.SLOT_INTERRUPTED, logging.WARNING, f"was interrupted after {took}{cause}"
+                kind = EventKind.SLOT_INTERRUPTED
+                level = logging.WARNING
+                text = f"was interrupted after {took}{cause}"
             case _:
-                kind, level, text = EventKind.SLOT_FAILED, logging.ERROR, f"failed after {took}{cause}"
+                kind = EventKind.SLOT_FAILED
+                level = logging.ERROR
+                text = f"failed after {took}{cause}"
                 details |= failure_fields
                 if plan:
                     text += f"; {plan}"
@@ -148,14 +158,18 @@ def _describe_attempt(term: Term) -> str:
     """Return what the first log line of a run says about earlier attempts."""
     if term.attempt > 1:
         return f", attempt {term.attempt}"
-    return ", which may have been started before" if term.takeover else ""
+    if term.takeover:
+        return ", which may have been started before"
+    return ""
 
 
 def _describe_cause(outcome: Outcome) -> str:
     """Return the end of the last log line of a run that did not complete."""
     if outcome.still_running:
-        cause = "" if outcome.ending is Ending.CANCELED else f": {outcome.reason}"
-        return f"{cause}, but it is still running{outcome.where}"
+        still_running = f", but it is still running{outcome.where}"
+        if outcome.ending is Ending.CANCELED:  # the line already says so
+            return still_running
+        return f": {outcome.reason}{still_running}"
     if outcome.error is None or outcome.fatal:
         return outcome.where
     return f": {outcome.summary}"
@@ -168,4 +182,6 @@ def _error_to_trace(outcome: Outcome) -> BaseException | None:
         return None
     # Our own frames have been trimmed, so nothing may be left of an error that this library has raised.
     has_details = error.__traceback__ is not None or error.__cause__ is not None or "__notes__" in vars(error)
-    return error if has_details else None
+    if not has_details:
+        return None
+    return error

@@ -168,7 +168,8 @@ class GroupWorker(Member, Daemon, Generic[W]):
     def _make_agenda(self, *, rerun: bool) -> Agenda:
         """Return the agenda of slots or ticks. `rerun`: an interrupted iteration runs again."""
         if self._tick_rules:
-            rules = replace(self._tick_rules, rerun=rerun, owner=len(self.group) if self.announce else 0)
+            owner = len(self.group) if self.announce else 0  # a length: see `Tick.owner`
+            rules = replace(self._tick_rules, rerun=rerun, owner=owner)
             store = self._register.shard(self.group)
             return TickAgenda(rules, self.policy, self._clock, store.remembers, address_of(store))
         length = check_duration("iteration_length", self.iteration_length)
@@ -176,10 +177,13 @@ class GroupWorker(Member, Daemon, Generic[W]):
 
     def _run_dependencies(self) -> dict[str, Any]:
         """Return the keyword arguments that every `TokenRun` takes."""
+        announcer = None
+        if self.announce:
+            announcer = self._make_announcer(self._candidate, self._describe_timing())
         return {
             "candidate": self._candidate,
             "clock": self._clock,
-            "announcer": self._make_announcer(self._candidate, self._describe_timing()) if self.announce else None,
+            "announcer": announcer,
             "on_event": self._deliver_event,
             "rng": self._jitter_source,
             "history": HistoryWriter(self._register),

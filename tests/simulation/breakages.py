@@ -10,6 +10,7 @@ from typing import Any
 from unittest.mock import patch
 
 import election.candidate
+import election.poller
 import election.removal
 import election.rules
 import election.term
@@ -345,7 +346,7 @@ CAUGHT = (
         "hints",
         "a standby that relies on notifications does not poll when the lease expires",
         100_000,
-        ((_step, "next_poll_delay", waits_past_the_end),),
+        ((election.poller, "next_poll_delay", waits_past_the_end),),
         HEALTHY_STORE_FAULTS,
         first=42,
         world=HintWorld,

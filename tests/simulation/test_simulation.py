@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import election.candidate
+import election.poller
 import politics.worker.agenda
 from election.clock import SystemClock
 from tests.simulation import breakages
@@ -199,7 +200,7 @@ def test_simulation_does_not_affect_other_threads() -> None:
         assert not pool.submit(SystemClock().wait, threading.Event(), 0.0).result()
         assert pool.submit(lambda: type(election.clock.threading.Event())).result() is threading.Event
         assert pool.submit(os.getpid).result() == pid
-        assert pool.submit(lambda: election.candidate.fork_detector()()).result() is False
+        assert pool.submit(lambda: election.poller.fork_detector()()).result() is False
         for module in (election.candidate, politics.worker.agenda):
             assert abs(pool.submit(module.wall_ms).result() - time.time() * 1000) < 1e6
 

@@ -22,6 +22,7 @@ from greenlet import getcurrent
 import election.candidate
 import election.cell
 import election.clock
+import election.poller
 import election.record
 import election.removal
 import election.renewer
@@ -191,9 +192,9 @@ class World:
         threads._world.append(self)
         logging.disable(logging.CRITICAL)
         with contextlib.ExitStack() as stack:
-            product = (election.term, election.candidate, election.renewer)
+            product = (election.term, election.poller, election.renewer)
             working = politics.runtime.run, politics.worker.iteration, politics.runtime.time_limits
-            for module in (*product, election.clock, election.runtime.overrides, *working):
+            for module in (*product, election.candidate, election.clock, election.runtime.overrides, *working):
                 stack.enter_context(patch.object(module, "threading", Threading()))
             for module in (election.candidate, election.cell):
                 stack.enter_context(simulate(module, "wall_ms", wall_ms))

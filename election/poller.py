@@ -1,0 +1,183 @@
+"""`LeasePoller`: the half of a `Candidate` that polls a lease and keeps its `View` up to date. It never writes."""
+
+import logging
+import math
+import threading
+from collections.abc import Callable, Generator
+from typing import Any, TypeVar
+
+from election.cell import LeaseCell
+from election.clock import Clock
+from election.crash_marks import marks_for
+from election.errors import BadRecord, StoreUnavailable
+from election.events import Event, EventKind, OnEvent, emit_event
+from election.lease import LeasePolicy
+from election.record import Record, State, check_name
+from election.register import Register, with_default_methods
+from election.retries import OutageTracker
+from election.rules import View, after_hint, next_poll_delay
+from election.runtime.forks import fork_detector
+
+log = logging.getLogger("election")
+
+T = TypeVar("T")
+
+
+class LeasePoller:
+    """Reads one lease at each poll interval and change notification. See `Candidate` for the arguments."""
+
+    def __init__(
+        self,
+        register: Register,
+        name: str,
+        policy: LeasePolicy,
+        clock: Clock,
+        on_event: OnEvent | None,
+        rng: Callable[[], float],
+    ) -> None:
+        self.name = check_name(name)
+        self.policy = policy
+        self._register = with_default_methods(register.shard(name))
+        self._clock = clock
+        self._on_event = on_event
+        self._rng = rng
+        self._marks = marks_for(register, name, policy.ttl, clock) if policy.fast_failover else None
+        self._init_process_state()
+
+    def _init_process_state(self) -> None:
+        self._forked = fork_detector()
+        self._cell = LeaseCell(self._register, self.name)
+        self.view = View()
+        """What this candidate has observed of the lease."""
+        self._wake = threading.Event()
+        self._hint_bucket_full_at = 0.0
+        self._outage = OutageTracker(
+            log,
+            self.name,
+            self._clock,
+            first=self.policy.poll,
+            longest=self.policy.longest_pause,
+            rng=self._rng,
+            on_event=self._on_event,
+            leases=[self.name],
+        )
+        self._reported_fence: int | None = None
+        self._record_error = ""
+        self._empty_since: float | None = None
+
+    def _reset_if_forked(self) -> None:
+        if self._forked():
+            self._init_process_state()
+
+    def _poll_loop(
+        self,
+        poll: Callable[[bool], T],
+        stop: threading.Event | None,
+        remaining: Callable[[], float] = lambda: math.inf,
+    ) -> Generator[T]:
+        """Call `poll` on every poll interval, hint or nudge, and yield its results.
+
+        Args:
+            poll: receives True if the record may have changed, and False for a routine poll. It is retried with
+                backoff if it raises `StoreUnavailable`.
+            stop: ends the loop once it is set.
+            remaining: returns the seconds until the loop should end.
+
+        Raises:
+            StoreUnusable: as for `Candidate.campaign`.
+        """
+        stop = stop or threading.Event()
+        self._reset_if_forked()
+        forked = self._forked  # keep this one: a child must not use or close its parent's subscription
+        hints = self._register.watch(self.name, self.nudge)
+        nudged = True  # the view may be old, so the first poll reads the whole record
+        try:
+            while True:
+                self._reset_if_forked()  # this replaces `_wake`, so it must come first
+                if self._wake.is_set() and not stop.is_set():
+                    self._limit_hint_rate(stop, remaining)
+                self._wake.clear()
+                if stop.is_set():
+                    return
+                try:
+                    found = poll(nudged)
+                except StoreUnavailable as exc:
+                    if stop.is_set() or remaining() <= 0:
+                        return
+                    self._clock.wait(self._wake, min(self._outage.record_failure(exc), remaining()))
+                    continue
+                self._outage.record_success()
+                yield found
+                if remaining() <= 0:
+                    return
+                live = hints is not None and hints.live and not forked()
+                pause = next_poll_delay(self.view, self.policy, self._clock.now() if live else math.inf, live)
+                nudged = self._clock.wait(self._wake, min(pause, remaining()))
+        finally:
+            if hints and not forked():
+                hints.close()
+
+    def _limit_hint_rate(self, stop: threading.Event, remaining: Callable[[], float]) -> None:
+        """Delay a poll that a hint has caused, so that a flood of hints does not become a flood of requests."""
+        now = self._clock.now()
+        poll_at, self._hint_bucket_full_at = after_hint(self._hint_bucket_full_at, self.policy, now)
+        if poll_at > now:
+            self._clock.wait(stop, min(poll_at - now, remaining()))
+
+    def nudge(self) -> None:
+        """Make a running `campaign` or `observe` poll immediately. This never affects who is elected."""
+        self._reset_if_forked()
+        self._wake.set()
+
+    def _poll(self, *, polled: bool) -> None:
+        try:
+            # Asking for the version alone is cheaper, and most polls find no change.
+            may_be_current = polled and self.view.record is not None
+            if not may_be_current or self._register.version(self.name) != self.view.version:
+                record, version = self._cell.read()
+                self._update_view(record, version)
+        except BadRecord as exc:
+            self._record_error = str(exc)
+            self._report_leader(None)
+            raise
+        self._record_error = ""
+        self.check_mark()
+        record = self.view.record
+        if record is not None and self._has_leader(record):
+            self._report_leader(record)
+        else:
+            self._report_leader(None)
+
+    def check_mark(self) -> bool:
+        """With `fast_failover`, return whether the holder has died since the last check. Does not use the store."""
+        view = self.view
+        if not (self._marks and view.record and view.needs_mark_check):
+            return False
+        until = self._marks.free_at(view.record)
+        if until != view.marked_until:
+            self.view = view.with_mark(until, self._clock.now())
+        return not self.view.needs_mark_check
+
+    def _update_view(self, record: Record | None, version: Any) -> None:
+        self.view = self.view.see(record, version, self._clock.now(), self._cell.generation(version))
+        if record is not None:
+            self._empty_since = None
+        elif self._empty_since is None:  # the view restarts its own count at every poll of an empty cell
+            self._empty_since = self.view.since
+
+    def _report_leader(self, leader: Record | None) -> None:
+        """Record a successful read, and emit an event if the leader has changed."""
+        self._outage.answered = True
+        fence = leader.fence if leader else 0
+        if fence == self._reported_fence:
+            return
+        self._reported_fence = fence
+        if not (self._on_event or log.isEnabledFor(logging.DEBUG)):
+            return  # nothing would receive the event, and uncontended locks get here often
+        event = Event(EventKind.LEADERLESS, self.name)
+        if leader:
+            event = Event(EventKind.LED, self.name, fence)
+        log.debug("%s: %s is the leader", self.name, leader or "no candidate", extra=emit_event(self._on_event, event))
+
+    def _has_leader(self, record: Record) -> bool:
+        return record.state is State.HELD and self._clock.now() < self.view.free_at(self.policy)
