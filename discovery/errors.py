@@ -81,6 +81,9 @@ class CallTimeout(ConnectionLost, TimeoutError):
 class NoSuchObject(DiscoveryError, LookupError):
     """Raised when the server does not serve an object with this ID."""
 
+    _unknown_id: str | None = None
+    """The ID that the server rejected. See `discovery.remote.objects.was_rejected`."""
+
 
 class NoSuchMethod(DiscoveryError, AttributeError):
     """Raised when the remote object has no public method with this name."""

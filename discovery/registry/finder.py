@@ -23,6 +23,7 @@ from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
 from discovery.remote.async_proxy import for_asyncio
 from discovery.remote.client import Call, Client
+from discovery.remote.objects import was_rejected
 from discovery.remote.proxy import Proxy
 from discovery.remote.threads import BlockingOperation
 from discovery.tuples.entry import seconds_or_forever
@@ -133,7 +134,7 @@ class Finder:
                     raise type(exc)(text, maybe_executed=True, value=exc.value) from exc
                 error: DiscoveryError = exc
             except NoSuchObject as exc:
-                if repr(address.object_id) not in str(exc):
+                if not was_rejected(exc, address.object_id):
                     raise  # the method itself raised it
                 self._suspect(lambda other, url=str(address): other.service.url == url)  # type: ignore[misc]
                 error = exc

@@ -41,14 +41,32 @@ def _identity(target: Any) -> object:
     return (id(target.__self__), id(target.__func__)) if type(target) is MethodType else id(target)
 
 
+def rejection(object_id: object, message: str) -> NoSuchObject:
+    """Return the error for a call that did not run because its object is not served.
+
+    `message` must contain `repr(object_id)`, which clients before 0.5 look for.
+    """
+    error = NoSuchObject(message)
+    error._unknown_id = str(object_id)
+    return error
+
+
+def was_rejected(error: NoSuchObject, object_id: str) -> bool:
+    """Return whether a call to `object_id` did not run. Otherwise `error` is from a call that it made."""
+    if error._unknown_id is None:  # a server before 0.5 names the ID only in the message
+        return repr(object_id) in str(error)
+    return error._unknown_id == object_id
+
+
 def _no_such_object(object_id: object) -> NoSuchObject:
-    """Return the error for an unknown ID. It quotes the ID, so that a client can tell it from a method's own error."""
     if isinstance(object_id, str) and object_id.startswith(LOAN_ID_PREFIX):
-        return NoSuchObject(f"The loan {object_id!r} has ended. Use a borrowed service only inside its `borrow` block")
-    return NoSuchObject(
-        f"No object is served as {object_id!r}. The service may have been withdrawn, or the instance may have expired "
-        "while idle"
-    )
+        message = f"The loan {object_id!r} has ended. Use a borrowed service only inside its `borrow` block"
+    else:
+        message = (
+            f"No object is served as {object_id!r}. The service may have been withdrawn, or the instance may have "
+            "expired while idle"
+        )
+    return rejection(object_id, message)
 
 
 class ObjectTable:

@@ -111,8 +111,9 @@ class RemoteMethod:
         try:
             return bool(self._proxy._call(TRUTH, [self._name], {}))
         except NoSuchMethod as exc:
+            # Older servers lack this query, and say so only in their message. `if proxy.callback:` must keep working.
             if repr(TRUTH) in str(exc):
-                return True  # older servers lack this query, and `if proxy.callback:` must keep working
+                return True
             raise
 
     def __eq__(self, other: object) -> bool:

@@ -118,6 +118,7 @@ class Acquisition:
         try:
             renew_in_background(register, term)
         except RuntimeError as exc:
+            # Python raises a plain `RuntimeError` here, so only its text tells this case from running out of threads.
             if "interpreter shutdown" not in str(exc):
                 raise
             # Python 3.12 cannot start threads in exit handlers. Their work is usually short, so keep the lock anyway.

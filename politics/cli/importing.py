@@ -151,6 +151,7 @@ def _import_file(path: Path) -> ModuleType:
         return _execute(path, package)
     except ImportError as exc:
         own_package = isinstance(exc, ModuleNotFoundError) and exc.name == _root_package(path)
+        # Python reports a relative import in a script as a plain `ImportError`, which only its text identifies.
         if "no known parent package" not in str(exc) and not own_package:
             raise
         return _import_as_package_member(path)

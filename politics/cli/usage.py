@@ -79,6 +79,7 @@ class Command(WrappedHelp, TyperCommand):
             try:
                 return super().parse_args(ctx, args)
             except Exception as exc:
+                # The parser has no exception class for this error, so only its text identifies it.
                 if "unexpected extra argument" in str(exc):  # e.g. `politics next 0 3 * * *`
                     exc.message += ". Quote an argument that contains spaces or *."  # type: ignore[attr-defined]
                 raise

@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 from discovery.errors import CallTimeout, ConnectionLost, NoSuchObject, RequestCanceled
 from discovery.remote.address import Address
 from discovery.remote.client import Call, Client, RemoteStream
+from discovery.remote.objects import was_rejected
 from election import LeasePolicy
 from election.clock import SystemClock
 from election.retries import LogThrottle, backoff
 from election.runtime.forks import fork_detector
-from politics.leading.shared_server import is_not_served
 
 log = logging.getLogger("politics")
 
@@ -167,7 +167,7 @@ class SharedClient:
                     message = f"{exc}. {method} may have been executed, so it was not retried"
                     raise type(exc)(message, maybe_executed=True, value=exc.value) from exc
             except NoSuchObject as exc:
-                if not is_not_served(exc, connection.location.address.object_id):
+                if not was_rejected(exc, connection.location.address.object_id):
                     raise  # raised by the object itself
             connection.failed = True
             self._deactivate(connection)

@@ -10,6 +10,7 @@ from typing import Any
 from discovery.errors import NoSuchObject
 from discovery.remote import objects
 from discovery.remote.deferred import Stream
+from discovery.remote.objects import rejection
 from election import LeaseTerm
 from election.clock import SystemClock
 
@@ -142,13 +143,5 @@ class SharedEndpoint:
 
 
 def not_served(object_id: str) -> NoSuchObject:
-    """Return the error which tells a client that its call was not executed and can go to the next leader.
-
-    Like the error for an unknown ID, it contains the ID. That is random, so the object's own errors never match.
-    """
-    return NoSuchObject(f"The shared object is no longer served as {object_id!r}")
-
-
-def is_not_served(error: NoSuchObject, object_id: str) -> bool:
-    """Return whether an error comes from `not_served` rather than from the object itself."""
-    return repr(object_id) in str(error)
+    """Return the error which tells a client that its call was not executed and can go to the next leader."""
+    return rejection(object_id, f"The shared object is no longer served as {object_id!r}")

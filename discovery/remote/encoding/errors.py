@@ -22,7 +22,13 @@ _ERRORS: dict[str, type[Exception]] = {
     for error_class in [*vars(__import__("builtins")).values(), *vars(errors).values()]
     if isinstance(error_class, type) and issubclass(error_class, Exception) and not issubclass(error_class, SyntaxError)
 }  # SyntaxError is excluded: printing one draws a sender-controlled number of carets
-_ATTRIBUTES: dict[str, type] = {"maybe_executed": bool, "value": object, "type_name": str, "remote_traceback": str}
+_ATTRIBUTES: dict[str, type] = {
+    "maybe_executed": bool,
+    "value": object,
+    "type_name": str,
+    "remote_traceback": str,
+    "_unknown_id": str,
+}
 
 
 def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:

@@ -139,6 +139,7 @@ class EtcdConnection:
             try:
                 self._headers["Authorization"] = self.request("/auth/authenticate", user)["token"]
             except StoreUnavailable as exc:
+                # etcd uses one gRPC code for several errors, so here and below only its text tells them apart.
                 if "authentication is not enabled" not in str(exc):
                     raise
 

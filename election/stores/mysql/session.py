@@ -99,6 +99,7 @@ class MySQLSession:
     def _unavailable(self, exc: Exception) -> StoreUnavailable:
         code = exc.args[0] if isinstance(exc, pymysql.MySQLError) and len(exc.args) > 1 else 0
         text = " ".join(str(exc.args[1] if code else exc).split()) or type(exc).__name__
+        # PyMySQL has one code for every failure to connect and one for every lost connection. Only the text differs.
         permanent = code in _PERMANENT_CODES or isinstance(exc, StoreRefused) or "certificate verify failed" in text
         advice = HOSTNAME_MISMATCH_HINT if "mismatch, certificate" in text else _ADVICE.get(code, "")
         if code == CR.CR_SERVER_LOST and "timed out" in text:

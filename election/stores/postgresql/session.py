@@ -209,7 +209,7 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
         text += " (grant SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE on its schema to create it)"
     elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # that means wrong column types
         text += " (use PostgreSQL itself: CockroachDB and other compatible databases lack features that leases need)"
-    elif "unsupported startup parameter" in text:
+    elif "unsupported startup parameter" in text:  # PgBouncer has no SQLSTATE of its own for this
         text += f" ({POOLER_OPTIONS_HINT})"
     elif state == "57014":
         text += " (the server is overloaded, or another transaction has locked politics_cells)"

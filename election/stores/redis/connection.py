@@ -46,6 +46,7 @@ def translate_error(address: str, exc: Exception, *, responded: bool) -> StoreUn
     """Return the error to raise for one of `ERRORS`. `responded` is whether the server has ever responded."""
     # Strip the echoed arguments and the script hash from the message.
     message = re.split(r",? (?:with args beginning|script: [0-9a-f]{40})", str(exc))[0] or type(exc).__name__
+    # Redis and its proxies report errors as text, and redis-py has classes for only a few of them.
     advice = next((hint for pattern, hint in _PERMANENT_ERRORS.items() if re.search(pattern, message, re.I)), None)
     untrusted = isinstance(exc.__context__, ssl.SSLCertVerificationError)
     permanent = untrusted or isinstance(exc, _DENIED) or advice is not None

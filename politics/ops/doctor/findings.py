@@ -176,6 +176,7 @@ class MemcachedServer:
 
 def connection_remedy(where: str, error: str) -> str:
     """Suggest a fix for a connection error, given the server's address."""
+    # Each driver wraps the operating system's error in its own way, and only the text survives in all of them.
     if "refused" in error and not re.search(r"(^|\W)(127\.|localhost|::1\W)", where):
         return "start it, or make it listen on this address: many servers bind to 127.0.0.1 by default"
     if "timed out" in error:
@@ -186,6 +187,7 @@ def connection_remedy(where: str, error: str) -> str:
 def check_memcached_server(server: MemcachedServer, ttl: float, standalone: bool = True) -> Iterator[Finding]:
     """Yield the findings about one memcached server. `standalone` is False for a member of a quorum."""
     subject = f"memcached {server.address}"
+    # memcached has no error codes: this is the line that it sends.
     if "Too many open connections" in server.error:
         yield (danger if standalone else advice)(subject, "is at its connection limit", "raise the limit (-c)")
         return

@@ -34,6 +34,7 @@ class StoreServer:
 def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
     """Yield the findings about a store, for leases of `ttl` seconds."""
     if server.error:
+        # The operating system's text, as in `connection_remedy`. It selects only the advice.
         reached = not re.search("refused|timed out", server.error)
         remedy = "fix this error, or correct the URL" if reached else connection_remedy(server.error, server.error)
         yield danger(server.kind, server.error, f"{remedy}. No leader can be elected until then")

@@ -295,6 +295,7 @@ def _describe_error(fields: str, exc: CronSimError) -> str:
         return "has a space inside a field. Write lists and ranges without spaces, as in 8,20 or 1-5"
     if len(parts) not in (5, 6):
         return f"has {len(parts)} fields. Use five (minute hour day month weekday), or six with seconds first"
+    # cronsim has one exception class, and names the invalid field only in its text.
     six = " (it has six fields, so the first one is seconds; there is no year field)"
     note = six if len(parts) == 6 and str(exc) != "Bad second" else ""
     try:
