@@ -28,6 +28,7 @@ from politics.runtime.process_tree import (
     family_of,
     find_processes,
     kill_after_exit,
+    thread_activity,
     thread_ids,
 )
 
@@ -169,6 +170,7 @@ class _ThreadChildren:
         self.native_id = threading.get_native_id()
         self.job: JobChildren | None = None
         self._seen = set[int]()
+        self._activity: object = None
         self._lock = threading.Lock()
 
     def update(self) -> None:
@@ -176,8 +178,11 @@ class _ThreadChildren:
             self._assign_new_children()
 
     def switch_to(self, job: JobChildren | None) -> None:
+        """Called on the thread itself. The event loop does so between any two jobs, so it has to be fast."""
         with self._lock:
-            self._assign_new_children()
+            if self._activity is None or self._activity != thread_activity():
+                self._assign_new_children()
+                self._activity = thread_activity()
             self.job = job
         if job:
             job._threads.add(self)

@@ -10,6 +10,9 @@ from typing import NamedTuple
 
 from election.runtime.forks import ProcessLocal
 
+if sys.platform == "linux":
+    import resource
+
 _SHARED_HELPERS = (b"from multiprocessing.resource_tracker import", b"from multiprocessing.forkserver import")
 """In the command lines of processes that Python starts on first use, and that then serve the whole application."""
 
@@ -74,6 +77,19 @@ def thread_ids(pid: int | str = "self") -> set[int]:
         return set(map(int, os.listdir(f"/proc/{pid}/task")))
     except OSError:
         return set()
+
+
+def thread_activity() -> tuple[int, int, int] | None:
+    """Return a value that changes whenever this thread starts a process, or None if the system has none.
+
+    `fork` causes page faults, and `vfork` a context switch. Unlike reading `/proc`, this does not release the GIL.
+    """
+    if sys.platform != "linux":
+        return None
+    usage = resource.getrusage(resource.RUSAGE_THREAD)
+    if not usage.ru_minflt:  # a sandbox may not count them
+        return None
+    return usage.ru_minflt, usage.ru_nvcsw, usage.ru_nivcsw
 
 
 def child_pids(threads: Iterable[int], pid: int | str = "self") -> set[int]:
