@@ -161,7 +161,8 @@ class SharingWorld(NetworkWorld):
 
     def record_event(self, event: Event) -> None:
         """Check that all buckets are done when a worker reports the end of a slot."""
-        if event.kind is EventKind.SLOT_DONE:
+        has_failed_bucket = event.kind is EventKind.SLOT_FAILED and "BucketFailed" in (event.reason or "")
+        if event.kind is EventKind.SLOT_DONE or has_failed_bucket:
             self.slots += 1
             missing = [n for n in range(BUCKETS) if not self.histories.get((event.slot or 0, n), RunHistory()).done]
             if missing:

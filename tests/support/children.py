@@ -32,6 +32,7 @@ class Backup:
         self.went_on = False
         self._file = file
         self._calls = 0
+        self._child: Any = None
         self.command = ["sh", "-c", f"sleep 60 & echo $$ $! > {file}.tmp; mv {file}.tmp {file}; wait"]
 
     def pids(self) -> list[int]:
@@ -53,11 +54,8 @@ class Backup:
 
     async def awaiting(self) -> None:
         if self.is_first_call():
-            child = await asyncio.create_subprocess_exec(*self.command)
-            try:
-                await child.wait()
-            finally:
-                self._child = child
+            self._child = await asyncio.create_subprocess_exec(*self.command)
+            await self._child.wait()
             self.went_on = True
 
     async def in_a_thread(self) -> None:
@@ -68,6 +66,9 @@ class Backup:
             if state_of(pid) != "gone":
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
+        if self._child:  # its event loop may have closed before it learned of the exit
+            with contextlib.suppress(RuntimeError):
+                self._child._transport.close()
 
 
 @contextlib.contextmanager
