@@ -164,6 +164,7 @@ class LeaderLoop(LeaseRun):
             log.critical("%s: stopped campaigning: %s", self.group, exc, exc_info=unexpected)
 
     def _end(self) -> None:
+        self._supervisor.join()  # a `lead` block leaves no thread behind
         if self._ended:
             self._ended()
 

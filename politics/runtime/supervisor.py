@@ -26,6 +26,7 @@ from dataclasses import replace
 
 from election import LeadershipLost, LeaseTerm
 from election.clock import Clock
+from election.runtime.greenlets import join_thread
 from politics.runtime.child_processes import JobChildren, child_was_killed, track_children
 from politics.runtime.outcome import CANCELED, Ending, Outcome, classify, classify_after_time_limit, is_success_exit
 from politics.runtime.time_limits import Limits, Stoppable, StopReason, WatchdogThread, WatchedCall
@@ -38,6 +39,8 @@ SIGNAL_SPREAD_SECONDS = 1.0
 """How much later than a job's child process we may receive a signal that was sent to both."""
 SLOW_HOOK_SECONDS = 60.0
 """A hook that runs longer than this is logged."""
+JOIN_SECONDS = 1.0
+"""The longest wait for the watchdog, which may be inside the application's `on_event`."""
 NO_LIMITS = Limits()
 ABANDONED_AS = {StopReason.CANCEL: Ending.CANCELED, StopReason.LEASE_EXPIRED: Ending.INTERRUPTED}
 """How an abandoned job has ended, unless it has FAILED."""
@@ -342,3 +345,8 @@ class JobSupervisor:
     def close(self) -> None:
         """Stop the watchdog."""
         self._watchdog.close()
+
+    def join(self) -> None:
+        """Wait briefly for the watchdog's thread to exit, after `close`."""
+        if self._watchdog.thread:
+            join_thread(self._watchdog.thread, JOIN_SECONDS)
