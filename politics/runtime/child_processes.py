@@ -22,7 +22,7 @@ from contextvars import ContextVar
 
 from politics.runtime.error_text import causes_of
 from politics.runtime.process_tree import (
-    Process,
+    ChildProcess,
     can_list_children,
     child_pids,
     family_of,
@@ -50,9 +50,9 @@ _KILLED_STATUSES = (-signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 +
 current_children = ContextVar["JobChildren | None"]("politics_job_children", default=None)
 """The children of the job that the current code belongs to. It follows the job into the event loop."""
 
-_suspended = set[Process]()
+_suspended = set[ChildProcess]()
 """The processes that have been suspended for any job."""
-_spared = set[Process]()
+_spared = set[ChildProcess]()
 """The processes that jobs left running on purpose. They now belong to the application."""
 
 
@@ -65,7 +65,7 @@ class JobChildren:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._known = set[Process]()
+        self._known = set[ChildProcess]()
         self._threads = set[_ThreadChildren]()
         self._blocks = set[object]()
         """One entry for each thread that is inside `tracking`."""
@@ -85,7 +85,7 @@ class JobChildren:
             if self._must_die and not self._blocks:
                 self._kill(0.0)
 
-    def find(self) -> set[Process]:
+    def find(self) -> set[ChildProcess]:
         """Return the job's children and their descendants. They are remembered, in case their parents exit."""
         self._ask_threads()
         return self._remember(family_of(self._known.copy()))
@@ -95,7 +95,7 @@ class JobChildren:
             if thread.job is self:  # the others have reported their children when they moved on
                 thread.update()
 
-    def _remember(self, processes: set[Process]) -> set[Process]:
+    def _remember(self, processes: set[ChildProcess]) -> set[ChildProcess]:
         if processes and not self._is_over.is_set():
             # A job may start millions of commands, so forget those that have exited.
             self._known -= {process for process in self._known.copy() if not process.is_alive}
@@ -296,7 +296,7 @@ def _is_exiting() -> bool:
     return bool(getattr(threading, "_SHUTTING_DOWN", False))
 
 
-def _suspend(name: str, processes: Iterable[Process]) -> set[Process]:
+def _suspend(name: str, processes: Iterable[ChildProcess]) -> set[ChildProcess]:
     """Suspend processes and their descendants until this process exits, and return them all."""
     family = family_of(processes, suspend=True)
     new = family - _suspended
@@ -316,20 +316,20 @@ def _suspend(name: str, processes: Iterable[Process]) -> set[Process]:
     return family
 
 
-def _forget_exited(processes: set[Process]) -> None:
+def _forget_exited(processes: set[ChildProcess]) -> None:
     processes.difference_update([process for process in processes.copy() if not process.is_alive])
 
 
-def _wait_for_exit(processes: Collection[Process], seconds: float) -> None:
+def _wait_for_exit(processes: Collection[ChildProcess], seconds: float) -> None:
     deadline = time.monotonic() + seconds
     while any(process.is_alive for process in processes) and time.monotonic() < deadline:
         time.sleep(0.005)
 
 
-def _log_denied(name: str, processes: Collection[Process]) -> None:
+def _log_denied(name: str, processes: Collection[ChildProcess]) -> None:
     if processes:
         log.error("%s: no permission to stop the job's child processes, which keep running: %s", name, _pids(processes))
 
 
-def _pids(processes: Iterable[Process]) -> str:
+def _pids(processes: Iterable[ChildProcess]) -> str:
     return " ".join(str(process.pid) for process in sorted(processes))

@@ -36,7 +36,7 @@ for pid, started in (map(int, line.split()) for line in lines.splitlines()):
 """
 
 
-class Process(NamedTuple):
+class ChildProcess(NamedTuple):
     """A process. `started`, in clock ticks since boot, tells it from a later one with the same PID."""
 
     pid: int
@@ -97,15 +97,15 @@ def child_pids(threads: Iterable[int], pid: int | str = "self") -> set[int]:
     return {int(child) for thread in threads for child in _read(f"/proc/{pid}/task/{thread}/children").split()}
 
 
-def find_process(pid: int) -> Process | None:
+def find_process(pid: int) -> ChildProcess | None:
     """Return the process with this PID, or None if it has exited."""
     fields = _read(f"/proc/{pid}/stat").rpartition(b") ")[2].split()
     if not fields or fields[0] in (b"Z", b"X"):
         return None
-    return Process(pid, started=int(fields[19]))
+    return ChildProcess(pid, started=int(fields[19]))
 
 
-def find_processes(pids: Iterable[int]) -> set[Process]:
+def find_processes(pids: Iterable[int]) -> set[ChildProcess]:
     """Return those of these processes that are alive, except for helpers that belong to no job."""
     reaper = _reaper.get().pid
     return {process for pid in pids if pid != reaper and not _is_helper(pid) and (process := find_process(pid))}
@@ -116,12 +116,12 @@ def _is_helper(pid: int) -> bool:
     return any(helper in command for helper in _SHARED_HELPERS)
 
 
-def family_of(processes: Iterable[Process], *, suspend: bool = False) -> set[Process]:
+def family_of(processes: Iterable[ChildProcess], *, suspend: bool = False) -> set[ChildProcess]:
     """Return those of these processes that are alive, and their descendants.
 
     With `suspend`, each is stopped before its children are listed, so that it can neither add one nor react to them.
     """
-    family = set[Process]()
+    family = set[ChildProcess]()
     pending = [process for process in processes if process.is_alive]
     while pending:
         process = pending.pop()
@@ -134,7 +134,7 @@ def family_of(processes: Iterable[Process], *, suspend: bool = False) -> set[Pro
     return family
 
 
-def kill_after_exit(processes: Iterable[Process]) -> None:
+def kill_after_exit(processes: Iterable[ChildProcess]) -> None:
     """Have these processes killed once this process has exited, however that happens.
 
     Raises:
@@ -151,7 +151,7 @@ class _Reaper:
         self._pipe = -1
         self._lock = threading.Lock()
 
-    def add(self, processes: Iterable[Process]) -> None:
+    def add(self, processes: Iterable[ChildProcess]) -> None:
         with self._lock:
             if not self.pid:
                 self._start()
