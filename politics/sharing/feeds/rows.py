@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import logging
+import re
 import time
 import unicodedata
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,9 +16,12 @@ from typing import Any
 from uuid import UUID
 
 from discovery.errors import CannotTravel
+from election.runtime.loggers import warn_once
 from election.validation import check_number
 from politics.sharing.feeds.encoding import pack, unpack
 from politics.sharing.feeds.sources import POLL_SECONDS, Source, SourceChanged, SourceItems
+
+log = logging.getLogger("politics")
 
 
 def rows(
@@ -45,7 +50,7 @@ def rows(
         window: how many rows to fetch per query.
         vigilant: keep polling for new rows every second instead of finishing.
         after: a value below every row's first column. The default also works for text, unless the database refuses to
-            compare text with a number.
+            compare text with a number. For other types pass e.g. `UUID(int=0)` or `datetime.min`.
         per_item: rows per item. By default it starts at one and grows by one per thousand rows read, up to `window`.
 
     Raises:
@@ -58,6 +63,10 @@ def rows(
         raise ValueError(f"per_item={per_item} cannot be combined with vigilant, which feeds rows singly. Omit it")
     if not callable(connect) or hasattr(type(connect), "cursor"):  # sqlite3 connections are callable
         raise ValueError(f"connect must be a function that returns a connection, not {connect!r}")
+    if not re.search(r"\bORDER\s+BY\b", str(query), re.IGNORECASE):  # only a warning: it may call a view or a function
+        warn_once(
+            log, "rows() skips rows unless they are ordered by the first column, but %.200r has no ORDER BY", str(query)
+        )
     return RowSource(connect, query, window, vigilant, after, 1 if vigilant else per_item)
 
 

@@ -377,3 +377,10 @@ def test_invalid_source_arguments_are_rejected(log: Path) -> None:
         rows(db, QUERY)  # callable, but not a factory
     with pytest.raises(ValueError, match=r"not 'shop\.db'"):
         rows("shop.db", QUERY)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(("order", "warns"), [("", True), ("order\n  by id", False)])
+def test_query_without_order_by_is_reported(caplog, order, warns):
+    """Rows can be in order within every window and still be skipped, so the feed itself may not notice."""
+    rows(lambda: None, f"SELECT id FROM t{uuid.uuid4().hex} WHERE id > ? {order} LIMIT ?")
+    assert ("ORDER BY" in caplog.text) == warns
