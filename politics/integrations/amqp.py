@@ -351,9 +351,10 @@ class ElectedConsumer(Daemon):
             )
             while not confirmations:
                 term.check()
-                self._health.blocked(f"RabbitMQ does not confirm a message for {queue}")
-                with contextlib.suppress(TimeoutError):
+                try:
                     connection.drain_events(timeout=POLL_SECONDS)
+                except TimeoutError:
+                    self._health.blocked(f"RabbitMQ does not confirm a message for {queue}")
                 connection.heartbeat_tick()
         finally:
             connection.collect()  # `close` would wait for a response that may never come

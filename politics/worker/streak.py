@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from election.clock import Clock
@@ -50,10 +51,12 @@ class FailureStreak:
         """Count a failure. The time until the job is started again does not count as recovery."""
         now = self._clock.now()
         failures = self._current(now)
+        error = shorten(error, MAX_ERROR_BYTES)
         if not failures.count or now >= self._counted_at + MIN_FAILURE_GAP_SECONDS:
-            failures = failures.after(shorten(error, MAX_ERROR_BYTES))
+            self._failures = failures.after(error)
             self._counted_at = now
-        self._failures = failures
+        else:
+            self._failures = replace(failures, error=error)
         self._recovers_at = math.inf
         self._has_read_record = True
 

@@ -267,3 +267,11 @@ def test_streak_ends_only_while_the_job_runs():
     assert failures_of(streak, clock).count == 3
     clock.advance(1)
     assert failures_of(streak, clock) == Failures()
+
+
+def test_failures_in_quick_succession_count_once_and_keep_the_latest_error():
+    clock = FakeClock()
+    streak = FailureStreak(clock)
+    streak.fail("a message blocks the queue")
+    streak.fail("moved to orders.failed")
+    assert read_failures(streak.around({})(clock.now())) == Failures(1, "moved to orders.failed")
