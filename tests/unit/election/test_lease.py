@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from election import BadPolicy, LeasePolicy
-from election.lease import MAX_TTL_SECONDS, MIN_TTL_SECONDS, Lease
+from election.lease import MAX_TTL_SECONDS, MIN_TTL_SECONDS, Lease, reject_fast_failover
 from election.record import Record, State
 
 
@@ -45,3 +45,9 @@ def test_timings_are_ordered(ttl: float, drift: float) -> None:
 def test_lease_counts_from_its_send_time() -> None:
     lease = Lease(Record(1, "me", 1, 10_000, State.HELD), "version", 100.0, LeasePolicy(10, 0.01))
     assert (lease.deadline, lease.renew_at) == (109.9, 100 + 10 / 3)
+
+
+def test_api_without_fast_failover_rejects_only_turning_it_on() -> None:
+    reject_fast_failover(False, "Shared")
+    with pytest.raises(BadPolicy, match="Shared does not support fast_failover"):
+        reject_fast_failover(True, "Shared")

@@ -4,6 +4,7 @@ import ast
 import importlib
 import inspect
 import json
+import os
 import re
 import subprocess
 import sys
@@ -145,7 +146,10 @@ HEAVY = ["discovery.beacon", "discovery.registry", "zeroconf", "rich", "typer", 
 )
 def test_unused_modules_are_not_imported(code: str, unwanted: list[str]) -> None:
     script = f"{code}\nimport json, sys; print(json.dumps(list(sys.modules)))"
-    run = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, text=True, timeout=DEADLINE)
+    # Under `make coverage`, these variables make every child import the coverage tool and its dependencies.
+    env = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
+    command = [sys.executable, "-c", script]
+    run = subprocess.run(command, env=env, check=True, capture_output=True, text=True, timeout=DEADLINE)
     assert not set(unwanted) & set(json.loads(run.stdout.splitlines()[-1]))
 
 

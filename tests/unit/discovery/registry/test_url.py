@@ -2,10 +2,10 @@
 
 import pytest
 
-from discovery.errors import BadURL
+from discovery.errors import BadAnnouncement, BadURL
 from discovery.registry import Service, ServiceURL
 from discovery.registry.offer import MAX_CLOCK_SKEW_SECONDS, InvalidOffer, Offer, parse
-from discovery.registry.url import check_name
+from discovery.registry.url import check_metadata, check_name
 
 SECRET = b"between us"
 OFFER = Offer(
@@ -69,3 +69,23 @@ def test_malformed_offer_is_rejected(wrong: dict[str, str]) -> None:
         parse(OFFER.name, {"app": "app"}, b"", 0)
     with pytest.raises(InvalidOffer, match="strings"):
         parse(OFFER.name, {"app": 7}, b"", 0)  # type: ignore[dict-item]
+
+
+def test_metadata_is_sorted_by_key() -> None:
+    assert check_metadata({"zone": "eu", "tier": "é" * 100}) == (("tier", "é" * 100), ("zone", "eu"))
+
+
+@pytest.mark.parametrize(
+    ("metadata", "keyword"),
+    [
+        (["zone"], "dictionary"),
+        ({"a=b": "eu"}, "key"),
+        ({"zone": 7}, "printable"),
+        ({"zone": "eu\n"}, "printable"),
+        ({"zone": "é" * 101}, "202 bytes"),
+        ({"one": "x" * 200, "two": "x" * 200}, "414 bytes"),
+    ],
+)
+def test_invalid_metadata_is_rejected(metadata, keyword: str) -> None:
+    with pytest.raises(BadAnnouncement, match=keyword):
+        check_metadata(metadata)

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from discovery.errors import BadAddress
 from discovery.remote import Address
-from discovery.remote.address import MAX_ADDRESS, SCHEME
+from discovery.remote.address import MAX_ADDRESS, SCHEME, parse_advertise
 
 PRINTABLE = st.characters(exclude_categories=["C", "Z"])
 NAMES = st.text(st.characters(codec="ascii", categories=["L", "N"], include_characters="-._"), min_size=1, max_size=60)
@@ -72,3 +72,18 @@ def test_overlong_address_is_rejected_with_a_short_message(character: str) -> No
             Address.parse(SCHEME + character * size)
         assert len(str(caught.value)) < 300
     assert Address.parse(f"{SCHEME}h:1/{'x' * (MAX_ADDRESS - len(SCHEME) - 4)}")
+
+
+@pytest.mark.parametrize(
+    ("text", "host", "ports"),
+    [("example.com:7000", "example.com", [7000]), (":7000-7001", "", [7000, 7001]), ("[::1]:80", "::1", [80])],
+)
+def test_advertised_address_has_a_host_and_a_port_range(text: str, host: str, ports: list[int]) -> None:
+    parsed_host, parsed_ports = parse_advertise(text)
+    assert (parsed_host, list(parsed_ports)) == (host, ports)
+
+
+@pytest.mark.parametrize("text", ["example.com", "example.com:0", "example.com:9-8", "example.com:1-65536"])
+def test_invalid_advertised_address_names_the_variable(text: str) -> None:
+    with pytest.raises(BadAddress, match="POLITICS_ADVERTISE"):
+        parse_advertise(text)

@@ -1,20 +1,27 @@
-"""Concurrent creation of a quorum cell, with a scripted message order."""
+"""Creation and repair of a quorum cell, with a scripted message order."""
 
 import itertools
 from typing import Any
 
+import pytest
+
 from election.stores.quorum.cells import NO_RESPONSE, REFUSED, Acceptor, Read, Response, Snapshot
-from election.stores.quorum.rules import Setup, Version, WriteFailure, create
+from election.stores.quorum.rules import Setup, Version, WriteFailure, create, repair, settle
 
 A, B, C = 0, 1, 2
 fresh = itertools.count(1)
 
 
-class Creator:
-    """Runs `create`, delivering each round's requests one server at a time."""
+def setup_of(name: str) -> Setup:
+    return Setup(3, "conf", name, lambda: f"{next(fresh)}")
 
-    def __init__(self, cells: list[tuple[Any, Acceptor | None]], name: str) -> None:
-        self._cells, self._steps = cells, create(Setup(3, "conf", name, lambda: f"{next(fresh)}"), name.encode())
+
+class Creator:
+    """Runs `create`, or the given `steps`, delivering each round's requests one server at a time."""
+
+    def __init__(self, cells: list[tuple[Any, Acceptor | None]], name: str, steps: Any = None) -> None:
+        self._cells = cells
+        self._steps = steps or create(setup_of(name), name.encode())
         self._round, self._answers = next(self._steps), list[Response]([NO_RESPONSE] * 3)
         self.outcome: Version | WriteFailure | None = None
 
@@ -38,6 +45,12 @@ class Creator:
         except StopIteration as stop:
             self.outcome = stop.value
 
+    def finish(self, *servers: int) -> Version | WriteFailure:
+        """Run all remaining rounds on these servers, and return the outcome."""
+        while self.outcome is None:
+            self.deliver(*servers).end_round()
+        return self.outcome
+
 
 def test_create_with_non_atomic_reads_does_not_undo_a_chosen_value() -> None:
     cells: list[tuple[Any, Acceptor | None]] = [(None, None)] * 3
@@ -55,3 +68,32 @@ def test_create_with_non_atomic_reads_does_not_undo_a_chosen_value() -> None:
     y.deliver(A, B, C).end_round()
     assert y.outcome is WriteFailure.REFUSED
     assert [cell and cell.value for _, cell in cells[:2]] == [b"x", b"x"]
+
+
+def test_create_is_refused_once_a_value_is_chosen() -> None:
+    cells: list[tuple[Any, Acceptor | None]] = [(None, None)] * 3
+    Creator(cells, "x").finish(A, B, C)
+    before = list(cells)
+    assert Creator(cells, "y").finish(A, B, C) is WriteFailure.REFUSED
+    assert cells == before
+
+
+def test_repair_writes_only_to_a_server_that_responds_and_only_the_current_value() -> None:
+    cells: list[tuple[Any, Acceptor | None]] = [(None, None)] * 3
+    chosen = Creator(cells, "x").finish(A, B)
+    assert isinstance(chosen, Version)
+    Creator(cells, "x", repair(setup_of("x"), chosen)).finish(A, B)
+    assert cells[C] == (None, None)
+    Creator(cells, "x", repair(setup_of("x"), chosen)).finish(A, B, C)
+    assert [cell and cell.value for _, cell in cells] == [b"x"] * 3
+
+    cells[:] = [(None, None)] * 3
+    Creator(cells, "y").finish(A, B)
+    Creator(cells, "x", repair(setup_of("x"), chosen)).finish(A, B, C)
+    assert cells[C] == (None, None)
+
+
+def test_settle_is_refused_without_a_majority() -> None:
+    with pytest.raises(StopIteration) as stop:
+        next(settle(setup_of("x"), [NO_RESPONSE] * 3))
+    assert stop.value.value is WriteFailure.REFUSED

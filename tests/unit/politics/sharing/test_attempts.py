@@ -219,3 +219,31 @@ def test_ctrl_c_and_sys_exit_are_not_item_failures(loop: Callable[[list[str]], N
     with pytest.raises((KeyboardInterrupt, SystemExit)):
         loop(seen)
     assert seen == [""]
+
+
+@pytest.mark.parametrize("damage", [{"item": "1"}, {"error": None}, {"state": "other"}])
+def test_malformed_failure_record_is_ignored(damage: dict[str, object]) -> None:
+    assert decode_attempts(ItemAttempts(1).encode() | damage) is None
+
+
+def test_duplicate_outcome_is_not_accepted() -> None:
+    items_table = table("a")
+    (assignment,) = items_table.assign("a", 1, 0.0)
+    assert items_table.accept("a", assignment.number, assignment.fence)
+    assert not items_table.accept("a", assignment.number, assignment.fence)
+
+
+def test_items_are_not_renumbered_while_a_loop_holds_one() -> None:
+    items_table = table("a", items=2)
+    items_table.assign("a", 1, 0.0)
+    assert items_table.renumber() is None
+    assert items_table.size == 2
+
+
+def test_new_feeder_does_not_assign_a_requeued_item_that_a_loop_may_hold() -> None:
+    requeued = ItemAttempts(0, state=AttemptState.REQUEUED)
+    items_table = StreamingTable(Progress(), size=0, fence=1, timeout=TIMEOUT, now=0.0, failed_items=[requeued])
+    items_table.join("a", "a:1", {}, 0.0)
+    items_table.data[0] = ("payload", 7)
+    assert not items_table.all_done
+    assert items_table.assign("a", 1, 0.0) == []
