@@ -64,7 +64,9 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
             raise BadStoreURL(f"{joined!r} is not host:port. Give each server as a separate list item")
         store = "memcached://" + ",".join(listed)
     if store is not None and not isinstance(store, str) and not hasattr(store, "swap"):
-        raise BadStoreURL(f"store must be a URL or a Register, not {redacted(store)!r}")
+        raise BadStoreURL(
+            f"store must be a URL as a string, or a Register, not the {type(store).__name__} {redacted(store)!r}"
+        )
     if store is None and current_fake_machine():
         return "memory://"
     if store is None:
