@@ -51,7 +51,10 @@ def test_worker_leads_and_status_shows_it(paste, programs):
     assert status == 0
     assert "mailer" in output
     shown_columns = README.partition("$ politics status\n")[2].splitlines()[0].split()
-    assert shown_columns in [line.split() for line in output.splitlines()], output
+    header = next(line.split() for line in output.splitlines() if line.startswith("group "))
+    if "mDNS" in output:  # the workers of a parallel test add rows, and a column that tells them from ours
+        header = [column for column in header if column != "source"]
+    assert header == shown_columns, output
     [leader] = printed()
     pid = leader.popen.pid if programs is PROGRAMS else r"\d+"  # Wine numbers its processes itself
     assert re.search(rf":{pid} leader", output), output
