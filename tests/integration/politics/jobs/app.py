@@ -1,5 +1,7 @@
 """Tasks for worker subprocesses. `$JOBS` is the database URL, and `$DIARY` the file to which they log."""
 
+import asyncio
+import contextlib
 import os
 import signal
 import time
@@ -42,6 +44,13 @@ def poison() -> None:
 @jobs.task(queue="alone", retries=0, timeout=0.3)
 def hang() -> None:
     time.sleep(600)
+
+
+@jobs.task(retries=0, timeout=0.2)
+async def ignore_timeout() -> None:
+    while True:
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
 
 
 @jobs.task(queue="alone")

@@ -85,6 +85,14 @@ def test_second_signal_releases_running_jobs(site: Site) -> None:
         assert job.result(DEADLINE) == 2
 
 
+def test_async_task_that_ignores_its_timeout_fails_and_ends_the_worker(site: Site) -> None:
+    job = site.later("ignore_timeout", retries=0)
+    code, _ = site.work("--queues", "default", "--grace", 0.2).result()
+    assert code == 124
+    with pytest.raises(NoResult, match="JobTimedOut"):
+        job.result(0)
+
+
 def test_repeated_queues_option_adds_queues(site: Site) -> None:
     receipts = [site.later("whoami", queue=queue) for queue in ("default", "alone", "third")]
     site.work("--queues", "alone,third", "--queues", "default", "--processes", 1)
