@@ -422,7 +422,8 @@ def test_pause_survives_failover_and_store_restart(make_stage: MakeStage, own_me
     (row,) = json.loads(politics(stage, "status", "--json").out)
     assert (row["paused"], row["work"], row["slot"]) == (True, "skipped", None)
     assert instant(row["next"]) - instant(row["tick"]) == SECOND
-    assert "paused since" in politics(stage, "status").out
+    assert "paused" in politics(stage, "status").out
+    assert row["paused_since"]
     last = starts(stage)[-1]
     assert "resumed" in politics(stage, "resume").out
     begins(stage, after=last["t"], who=successor.name)
