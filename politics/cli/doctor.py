@@ -28,6 +28,8 @@ from politics.ops.doctor.findings import Finding, Level
 from politics.ops.doctor.host import check_host
 from politics.ops.doctor.keys import check_keys
 from politics.ops.doctor.network import check_network
+from politics.ops.overview.restarts import with_current_identity
+from politics.ops.overview.snapshot import PollCache
 from politics.peers.directory import GOODBYE_TIMEOUT_SECONDS, is_shared, listening
 from politics.peers.peer import DISCOVERY_SECONDS, Peer
 from politics.settings import heartbeat, interfaces
@@ -67,6 +69,7 @@ def doctor(
         (discovered, trouble), (peers, _) = network(), store_peers()
         announcements, remote_services = services()
         reader = without_creating(register)
+        peers = with_current_identity(peers, reader, PollCache(reader))
         before = probe.read_held_leases(reader, peers)
         mdns_hosts, all_hosts = ({peer.host for peer in item} - {socket.gethostname()} for item in (discovered, peers))
         measured = network_probe.measure_network(

@@ -116,10 +116,10 @@ class ServerConnection:
         self._fetch()
         return self.epoch
 
-    def stats(self) -> dict[bytes, Any]:
-        """Return the server's `stats` counters."""
+    def stats(self, *section: str) -> dict[bytes, Any]:
+        """Return the server's `stats` counters, or a section such as `settings`."""
         try:
-            return dict(self._client.stats())
+            return dict(self._client.stats(*section))
         except MemcacheServerError:
             raise
         except ConnectionError as exc:  # the server may just have exited, so this is worth retrying

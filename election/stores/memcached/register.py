@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import itertools
 import logging
+import math
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
@@ -30,6 +31,8 @@ MAX_LOGIN_BYTES = 255
 # deletes an item if there is no memory for its new value (with -M, say), or if it is in use while its page is moved.
 DATA_LOSS_STATS = {b"cmd_flush", b"evictions", b"store_no_memory", b"store_too_large", b"slab_reassign_busy_deletes"}
 
+CLOCK_AT_START_SECONDS = 60
+"""How far the internal clock of memcached is ahead of its `uptime`."""
 UPTIME_SLACK_SECONDS = 3
 """Upper bound on how far the `uptime` counter overstates the server's age.
 
@@ -202,6 +205,17 @@ class MemcachedRegister(BatchRegister):
         """Return whether the server has been up for longer than `seconds` and has never dropped an item."""
         self._loss_reason = reason = _loss_reason(self._use(ServerConnection.stats), seconds)
         return not reason
+
+    def seconds_since_emptied(self) -> float:
+        """Return about how long ago the server was started or flushed, which changes its identity. For reports only."""
+        uptime = self._use(ServerConnection.stats).get(b"uptime")
+        if not isinstance(uptime, int):
+            return math.inf
+        flushed_at = self._use(ServerConnection.stats, "settings").get(b"oldest")  # 0 before the first `flush_all`
+        now = uptime + CLOCK_AT_START_SECONDS
+        if isinstance(flushed_at, int) and 0 < flushed_at <= now + 1:  # a delayed flush lies in the future
+            return min(uptime, now - flushed_at)
+        return uptime
 
     def loss_reason(self) -> str:
         """Return why `remembers` last returned False."""
