@@ -12,7 +12,6 @@ import math
 import os
 import socket
 import threading
-import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -33,8 +32,11 @@ from election.record import (
 )
 from election.register import Cell, Register, with_default_methods
 from election.retries import retrying
+from election.runtime.process_tags import own_tag
 
 T = TypeVar("T")
+
+RANDOM_ID_BYTES = 10
 
 
 class LeaseCell:
@@ -47,7 +49,7 @@ class LeaseCell:
     def __init__(self, register: Register, name: str) -> None:
         self.register = register
         self.name = name
-        self.id = uuid.uuid4().hex
+        self.id = os.urandom(RANDOM_ID_BYTES).hex() + own_tag()  # the tag lets reports tell that the process is gone
         self._writes = itertools.count(1)
         self._host = socket.gethostname()[:64]
         self._pid = os.getpid()

@@ -47,7 +47,7 @@ def cancel(
     Exit status:
       0    the job has ended, or with --wait 0 was asked to
       1    nothing is running, or GROUP cannot be canceled
-      75   the job is still running after --wait (the request stays)
+      75   the job is still running after --wait, or may be (the request stays)
 
     Example: politics cancel shop/bill --servers localhost:11211
     """
@@ -62,7 +62,7 @@ def cancel(
         now = SystemClock().now
         end = now() + wait
         while not store_retry_policy(signals, end, MAX_RETRY_SECONDS, print_error)(run.has_ended):
-            if now() >= end:
+            if run.is_out_of_reach or now() >= end:
                 print_error(run.describe_problem())
                 raise typer.Exit(EXIT_NOT_STOPPED)
             pause(signals, POLL_SECONDS)

@@ -24,7 +24,7 @@ from politics.cli.refresh import refresh_forever
 from politics.cli.status_json import json_row
 from politics.cli.status_view import render_status, render_to_fit
 from politics.ops.overview.announced import from_announcements, with_prefix_in_group
-from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller
+from politics.ops.overview.groups import SHOW_ALL_LIMIT, GroupPoller, no_discovery
 from politics.ops.overview.health_check import Status
 from politics.ops.overview.row import Row
 from politics.ops.overview.summaries import store_errors
@@ -166,5 +166,6 @@ def discover_peers(register: Register | None) -> Iterator[Callable[[], list[Peer
             peers = stack.enter_context(listening(register))
         except MulticastUnavailable as exc:
             print_error(f"Cannot discover members: {exc}")
-            peers = list
+            yield no_discovery
+            return
         yield peers if register else lambda: [with_prefix_in_group(peer) for peer in peers()]

@@ -13,7 +13,7 @@ from politics.worker.cron import state as ticks
 from politics.worker.cron.schedule import YEAR_9999_MS
 from politics.worker.run_age import read_run_age
 from politics.worker.slots import Failures
-from politics.worker.triggers import cancels, read_tick_trigger, triggers_after
+from politics.worker.triggers import ABANDONED, AbandonedJob, cancels, read_abandoned, read_tick_trigger, triggers_after
 
 
 class JobKind(enum.StrEnum):
@@ -82,6 +82,7 @@ class LeaseStatus:
         succeeded: when the last successful run started; 0 if none is recorded.
         paused_since: None if the job is not paused, or an older release has paused it.
         canceled: whether an operator has asked the current or last run to stop.
+        abandoned: a canceled job that is not known to have ended. Its process may have been killed since.
         retired: whether `politics forget` has retired the job.
         scheduler: the name of the job's `Scheduler`, if the record says so.
         announces: whether the record says that its writer can be discovered while it is alive.
@@ -110,6 +111,7 @@ class LeaseStatus:
     paused_since: int | None = None
     trigger: Trigger | None = None
     canceled: bool = False
+    abandoned: AbandonedJob | None = None
     retired: bool = False
     scheduler: str = ""
     announces: bool = False
@@ -123,6 +125,11 @@ class LeaseStatus:
     def has_runs(self) -> bool:
         """Whether the job runs in iterations or ticks."""
         return self.kind in (JobKind.INTERVAL, JobKind.SCHEDULE)
+
+    @property
+    def is_held_between_runs(self) -> bool:
+        """Whether the record says that it is a scheduled `TokenWorker`'s. A live one would hold the lease."""
+        return self.announces and not self.scheduler
 
     @property
     def unfinished(self) -> bool:
@@ -165,6 +172,7 @@ def read_status(name: str, record: Record | None, written: float, now: float) ->
         succeeded=slots.read_success(record.note) / 1000,
         paused=bool(pause),
         paused_since=pause if type(pause) is int and 0 < pause < YEAR_9999_MS // 1000 else None,
+        abandoned=read_abandoned(record.orders.get(ABANDONED)),
         retired=is_retired(record),
     )
     if slot := slots.read_note(record.note, written, math.inf):

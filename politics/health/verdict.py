@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
 from election.durations import format_duration
-from politics.health.status import JobKind, LeaseState, LeaseStatus
+from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.worker.cron import state as ticks
 from politics.worker.yielding import FAILURES_BEFORE_YIELDING, MAX_RETRY_PAUSE_SECONDS
 
@@ -89,6 +89,7 @@ class Evidence:
         store_error: why the store is unreachable. The record is then out of date.
         record_error: why the record is unreadable.
         stuck: whether the observer's own process is blocked by a job that it has abandoned.
+        abandoned_in: the live process in which a canceled job runs on without its lease, if one was seen.
         split: whether the job's processes use different stores.
         elsewhere: whether they all use another store than the observer.
     """
@@ -98,6 +99,7 @@ class Evidence:
     store_error: str = ""
     record_error: str = ""
     stuck: bool = False
+    abandoned_in: Process | None = None
     split: bool = False
     elsewhere: bool = False
 
@@ -130,6 +132,9 @@ def _process_problems(evidence: Evidence) -> Iterator[Problem]:
         yield Problem(Reason.SPLIT, "Its members use different stores, so there may be several leaders (split brain).")
     if evidence.stuck:
         yield Problem(Reason.STUCK, "This process is blocked by a job that it has abandoned. Restart it.")
+    elif evidence.abandoned_in:
+        text = f"A canceled job is still running in {evidence.abandoned_in}, without the lease. Restart that process."
+        yield Problem(Reason.STUCK, text)
 
 
 def _record_problems(status: LeaseStatus, now: float, evidence: Evidence) -> Iterator[Problem]:
@@ -196,7 +201,9 @@ def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Probl
     if evidence.has_process is False:
         return Problem(Reason.STOPPED, "No leader: all its processes have stopped.")
     since = _needs_leader_since(status)
-    if _waits_for_tick(status) and status.paused:
+    if status.is_held_between_runs and not evidence.has_process:  # a standby that we cannot see would take over soon
+        since = status.written
+    elif _waits_for_tick(status) and status.paused:
         return None
     if _waits_for_tick(status) and evidence.has_process:  # it is busy with other jobs, or backs off after a failure
         return _late(status, since) if now - since >= LATE_AFTER_SECONDS else None

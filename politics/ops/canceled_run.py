@@ -5,11 +5,13 @@ import threading
 from election import Register, look
 from election.clock import SystemClock, wall_ms
 from election.record import Record, State
+from election.runtime.process_tags import TAG_LENGTH, is_alive
+from politics.health.status import read_status
 from politics.ops.overview.control import unfinished_run
-from politics.worker.agenda import ABANDONED, CANCEL
+from politics.worker.abandoned import remove_order
 from politics.worker.history.reader import run_history
 from politics.worker.history.runs import called_the_job
-from politics.worker.triggers import cancels
+from politics.worker.triggers import ABANDONED, AbandonedJob, read_abandoned
 
 POLL_SECONDS = 0.1
 
@@ -27,17 +29,20 @@ class CanceledRun:
         self._register = register
         self._group = group
         self._record = record
-        """The last record in which the job had not ended."""
+        """The last record that was read."""
         self._run = unfinished_run(record)
         self.was_asked = self._run is not None
         """Whether this command found a run to stop."""
-        if not self.was_asked and cancels(record.orders.get(ABANDONED), record.orders.get(CANCEL)):
-            self._run = record.orders[CANCEL]
+        if not self.was_asked and (job := read_abandoned(record.orders.get(ABANDONED))):
+            self._run = job.run
         self.exists = self._run is not None
-        """Whether it found that, or a job that has ignored the previous command."""
+        """Whether it found that, or a job that has ignored an earlier command."""
+        self.is_out_of_reach = False
+        """Whether the job's leader was replaced after it had stopped responding. The store will never show its end."""
         self._leader: Record | None = None
-        """The last record of a leader that had the run."""
+        """The last record of the leader that was running the job."""
         self._is_leader_silent = False
+        self._has_process_exited = False
         self._observe(record)
 
     def has_ended(self) -> bool:
@@ -50,60 +55,90 @@ class CanceledRun:
         # A lost record says nothing. A leader that is alive rewrites it, or else the next leader replaces it.
         if record is None or record.state is State.VACANT:
             return False
-        if not (self._is_unfinished(record) or self._is_abandoned(record)):
-            return True
         self._observe(record)
-        return False
+        job = self._abandoned_job()
+        if self._is_process_alive() is False:
+            self._has_process_exited = True
+            if job:  # it was killed, which other hosts cannot see
+                remove_order(self._register, self._group, job)
+            return True
+        return not (job or self.is_out_of_reach or unfinished_run(record) == self._run)
 
     def wait(self, seconds: float) -> None:
         """Wait until `has_ended`.
 
         Raises:
-            TimeoutError: the job is still running.
+            TimeoutError: the job is still running, or may be.
             StoreUnavailable: the store is unreachable.
         """
         clock = SystemClock()
         end = clock.now() + seconds
         while not self.has_ended():
-            if clock.now() >= end:
+            if self.is_out_of_reach or clock.now() >= end:
                 raise TimeoutError(f"{self._group}: {self.describe_problem()}")
             clock.wait(threading.Event(), min(POLL_SECONDS, end - clock.now()))
 
-    def _is_unfinished(self, record: Record) -> bool:
-        return unfinished_run(record) == self._run
-
-    def _is_abandoned(self, record: Record) -> bool:
-        return cancels(record.orders.get(ABANDONED), self._run)
-
     def _observe(self, record: Record) -> None:
         self._record = record
-        if record.state is State.HELD and self._is_unfinished(record):
+        if self._abandoned_job():  # its leader has responded after all
+            self._is_leader_silent = False
+            self.is_out_of_reach = False
+        elif self._leader and self._is_leader_silent and record.holder != self._leader.holder:
+            self.is_out_of_reach = True
+        elif self._is_being_run(record):
             self._leader = record
-            self._is_leader_silent = wall_ms() - record.at_ms > record.ttl_ms / 2  # only changes a message
+            self._is_leader_silent = wall_ms() - record.at_ms > record.ttl_ms / 2
+        else:
+            self._is_leader_silent = False
+
+    def _is_being_run(self, record: Record) -> bool:
+        """Return whether the record's holder has called the job, as opposed to waiting for its retry."""
+        is_in_progress = read_status(self._group, record, written=0.0, now=0.0).unfinished
+        return record.state is State.HELD and is_in_progress and unfinished_run(record) == self._run
+
+    def _abandoned_job(self) -> AbandonedJob | None:
+        job = read_abandoned(self._record.orders.get(ABANDONED))
+        return job if job and job.run == self._run else None
+
+    def _is_process_alive(self) -> bool | None:
+        """Return whether the job's process exists, or None if that cannot be seen from this host."""
+        if job := self._abandoned_job():
+            return is_alive(job.pid, job.tag)
+        if self._leader:
+            return is_alive(self._leader.pid, self._leader.holder[-TAG_LENGTH:])
+        return None
 
     def describe_end(self) -> str:
         """Return what to tell the operator once `has_ended` is true."""
-        if self._is_leader_silent:
-            return (
-                f"the run will not be repeated. Its leader, {self._process()}, had stopped responding. "
-                "If that process is only suspended or cut off, the job may still be running there"
-            )
+        if self._has_process_exited:
+            return f"the run has ended: {self._process()} has exited"
         return "the run has ended"
 
     def describe_problem(self) -> str:
-        """Return where the job is still running and what to do, while `has_ended` is false."""
-        if self._is_abandoned(self._record):
+        """Return where the job may still be running and what to do, while `has_ended` is false."""
+        if self._abandoned_job():
+            return self._describe_abandoned_job()
+        if self._is_leader_silent:
             return (
-                f"The canceled job is still running in {self._process()}, without the lease, so the next run may start "
-                "beside it. Python cannot kill a thread: restart that process to stop the job, and call term.check() "
-                "in its loops. If the process has been killed meanwhile, the job has ended with it"
+                f"The job may still be running in {self._process()}, which has stopped responding. It may be suspended "
+                "or cut off from the store: make sure that it has exited. The run will not be repeated"
             )
-        if self._record.state is not State.HELD or self._is_leader_silent:
-            return "The group has no leader to act on the request, which stays. See `politics status`"
+        if self._leader is None or self._record.state is not State.HELD:
+            return "No leader has acted on the request yet, so it stays. See `politics status`"
         return (
             f"The job is still running in {self._process()}. It may be using its grace period, and the request stays. "
             "Run this command again, or restart that process"
         )
+
+    def _describe_abandoned_job(self) -> str:
+        text = (
+            f"The canceled job was left running in {self._process()}, without the lease, so the next run may start "
+            "beside it. Python cannot kill a thread: restart that process to stop the job, and call term.check() in "
+            "its loops"
+        )
+        if self._is_process_alive():
+            return text
+        return f"{text}. If the process has been killed since, the job has ended, but that cannot be seen from here"
 
     def _process(self) -> str:
         """Return the process that ran the job."""
@@ -112,4 +147,5 @@ class CanceledRun:
         for run in run_history(self._group, store=self._register):
             if run.iteration == self._run and called_the_job(run):
                 return f"process {run.pid} on {run.host}"
-        return "the process that `politics history` shows"
+        job = self._abandoned_job()
+        return f"process {job.pid}" if job else "its process"

@@ -78,10 +78,11 @@ class Group:
 
         Args:
             wait: how long to wait until the job has returned or its process has gone (default: return immediately).
-                This also waits for a job that has ignored the previous `cancel`.
+                This also waits for a job that has ignored an earlier `cancel`.
 
         Raises:
-            TimeoutError: the job is still running after `wait`. The message says where.
+            TimeoutError: the job is still running after `wait`, or its leader has stopped responding and may be. The
+                message says where.
         """
         seconds = to_seconds(wait, "wait", infinite=True)
         register = self._open_store()

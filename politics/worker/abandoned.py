@@ -1,50 +1,57 @@
-"""Tells `politics cancel` that a canceled job is still running, although its run is on record as ended.
+"""Tells `cancel` and `status` that a canceled job is still running, although its run is on record as ended.
 
 The leader adds an order that names the run before it records the end, so a reader never sees the end without it. Orders
 outlast the term, even under older releases. The job's process removes the order when the job returns, or as it exits.
-A process that is killed cannot, so the order means "not known to have ended".
+A process that is killed cannot, so the order means "not known to have ended", and names the process for readers.
 """
 
 import atexit
 import logging
+import os
 from collections.abc import Callable
 
-from election import ElectionError, LeaseTerm
+from election import ElectionError, LeaseTerm, Register
 from election.cell import write_orders
 from election.record import Record
 from election.runtime.forks import ProcessLocal
-from politics.worker.agenda import ABANDONED
-from politics.worker.triggers import cancels
+from election.runtime.process_tags import own_tag
+from politics.worker.triggers import ABANDONED, AbandonedJob, read_abandoned
 
 log = logging.getLogger("politics")
 
-_still_running = ProcessLocal(dict[LeaseTerm, int])
-"""The run that was abandoned under each term of this process."""
+_still_running = ProcessLocal(dict[LeaseTerm, AbandonedJob])
+"""The job that was abandoned under each term of this process."""
 
 
 def mark_still_running(lease: LeaseTerm, run: int, write: Callable[[], bool]) -> None:
     """Add the order. `write` rewrites the lease record, and returns False if leadership has ended."""
-    _still_running.get()[lease] = run
-    while lease.orders.get(ABANDONED) != run:  # an operator's command that lands first replaces ours
-        lease.add_order(ABANDONED, run)
+    job = AbandonedJob(run, os.getpid(), own_tag())
+    _still_running.get()[lease] = job
+    while read_abandoned(lease.orders.get(ABANDONED)) != job:  # an operator's command that lands first replaces ours
+        lease.add_order(ABANDONED, list(job))
         if not write():
             return
 
 
-def mark_ended(lease: LeaseTerm) -> None:
-    """Remove the order that was added under this term, if any. If the store is unreachable, that is retried at exit."""
-    run = _still_running.get().get(lease)
-    if run is None:
-        return
+def remove_order(register: Register, name: str, job: AbandonedJob) -> None:
+    """Remove the order for a job that has ended. Raises `ElectionError` if the store fails."""
 
     def without_order(record: Record) -> dict[str, object]:
         orders = dict(record.orders)
-        if cancels(orders.get(ABANDONED), run):  # another process may have abandoned a later run
+        if read_abandoned(orders.get(ABANDONED)) == job:  # another process may have abandoned a later run
             del orders[ABANDONED]
         return orders
 
+    write_orders(register, name, without_order)
+
+
+def mark_ended(lease: LeaseTerm) -> None:
+    """Remove the order that was added under this term, if any. If the store is unreachable, that is retried at exit."""
+    job = _still_running.get().get(lease)
+    if job is None:
+        return
     try:
-        write_orders(lease.register, lease.name, without_order)
+        remove_order(lease.register, lease.name, job)
     except ElectionError as error:
         log.warning("%s: cannot record that the canceled job has ended: %s", lease.name, error)
     else:

@@ -28,8 +28,6 @@ CANCEL = "cancel"
 VOID = "void"
 """Keys of a lease record's orders (operator commands), which pass from leader to leader. `politics trigger` and
 `politics cancel` request and stop a run (see `triggers.py`). `politics forget` writes a tick from a wrong clock."""
-ABANDONED = "abandoned"
-"""The order that names a canceled run whose job is still running without the lease. See `abandoned.py`."""
 RESUMED = "resumed"
 """The order that replaces a schedule's pause: when it ended, in Unix milliseconds on the operator's clock."""
 COMMAND_CHECK_SECONDS = 1.0

@@ -11,14 +11,34 @@ to the next leader.
 Ticks follow the clock. Slots are numbered with `number_after_cancel`, since a lock erases the slot but keeps commands.
 """
 
+from typing import NamedTuple
+
 from politics.worker.cron.schedule import YEAR_9999_MS
 
+ABANDONED = "abandoned"
+"""The order that names a canceled job that is still running without the lease. See `abandoned.py`."""
 MAX_TRIGGER_LENGTH = 64
 """The maximum length of a trigger id. Ids are printable ASCII, so they fit in the record."""
 MAX_BACKFILL_ID_LENGTH = 16
 """A backfill's id is shorter, which leaves room for its tick."""
 SMALLEST_TICK_MS = 10**12
 """A command with a larger number names a tick, from a time when the group had a schedule."""
+
+
+class AbandonedJob(NamedTuple):
+    """The value of the order `abandoned`: a canceled run whose job has not returned, and its process."""
+
+    run: int
+    pid: int
+    tag: str
+
+
+def read_abandoned(order: object) -> AbandonedJob | None:
+    """Parse the order `abandoned`. Return None if it is missing or invalid."""
+    match order:
+        case [int(run), int(pid), str(tag)] if tag:
+            return AbandonedJob(run, pid, tag)
+    return None
 
 
 def read_trigger(name: object) -> str:

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from election import Register, StoreUnavailable
 from politics.health.status import LeaseStatus
 from politics.health.verdict import Problem, worst_first
-from politics.ops.overview.groups import GroupPoller
+from politics.ops.overview.groups import GroupPoller, no_discovery
 from politics.peers.directory import is_shared
 from politics.peers.roster import RosterReader
 
@@ -53,7 +53,7 @@ def read_group_status(register: Register, name: str) -> GroupStatus:
     Raises:
         StoreUnavailable: the store is unreachable.
     """
-    discover = RosterReader(register).read if is_shared(register) else list
+    discover = RosterReader(register).read if is_shared(register) else no_discovery
     rows = GroupPoller(register, "", [name], discover, asks_leaders=False).poll()
     for row in rows:
         if row.store_error:

@@ -3,6 +3,7 @@
 import contextlib
 import difflib
 import math
+import socket
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import replace
 from typing import Any
@@ -10,7 +11,8 @@ from typing import Any
 from election import Register, StoreUnavailable
 from election.clock import SystemClock, wall_ms
 from election.record import Record, check_name
-from politics.health.status import JobKind, LeaseState, LeaseStatus
+from election.runtime.process_tags import is_alive
+from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.ops.overview.reading import COORDINATOR_TIMEOUT_SECONDS, read_row
 from politics.ops.overview.recent_runs import RecentRuns
 from politics.ops.overview.restarts import restart_note, with_current_identity
@@ -45,6 +47,11 @@ LIST_JOBS_SECONDS = 10.0
 clock = SystemClock()
 
 
+def no_discovery() -> list[Peer]:
+    """Stand in for discovery where it is impossible. A group without members then proves nothing."""
+    return []
+
+
 class GroupPoller:
     """Builds one row per group from the store and the discovered peers.
 
@@ -52,7 +59,7 @@ class GroupPoller:
         register: The store.
         where: The store's address, safe to display.
         groups: The groups and schedulers to show; empty for all known groups.
-        discovered: Returns the discovered peers.
+        discovered: Returns the discovered peers, or is `no_discovery`.
         few: If `groups` is empty and more groups than this are known, unused leases are omitted.
         strict: A named lock or feed needs a leader too, like any other named group.
         asks_leaders: Query the leaders that distribute buckets or items for their progress.
@@ -116,6 +123,7 @@ class GroupPoller:
         groups = self._named() or self._choose(members.keys())
         self._snapshot.fetch(groups)
         rows = self._with_schedulers([self._row(group, members.get(group, [])) for group in groups], schedulers)
+        rows = [_with_abandoned_job(row) for row in rows]
         if self._groups:
             rows = [replace(row, required=self._is_required(row)) for row in rows]
         else:
@@ -183,7 +191,7 @@ class GroupPoller:
             except StoreUnavailable as exc:  # missing processes would prove nothing
                 self._fail(str(exc), discovered=True)
                 rows = [self._unreachable(row.group) if row.scheduler else row for row in rows]
-        rows = with_processes(rows, here)
+        rows = with_processes(rows, here, sees_workers=self._discover is not no_discovery)
         if self._groups:
             return [self._as_scheduler(row, discovered.get(row.group, [])) for row in rows]
         others = sorted(discovered.keys() - here.keys() - {row.group for row in rows})[:MAX_ROWS]
@@ -322,6 +330,21 @@ class GroupPoller:
 
     def _unreachable(self, group: str, members: Sequence[Peer] = ()) -> Row:
         return Row(LeaseStatus(group, self.now), self.now, self._where, members=tuple(members), store_error=self.error)
+
+
+def _with_abandoned_job(row: Row) -> Row:
+    """Name the process of an abandoned job if it is seen to be alive. A killed one leaves its order behind."""
+    job = row.lease.abandoned
+    if job is None:
+        return row
+    is_alive_here = is_alive(job.pid, job.tag)
+    if is_alive_here:
+        return replace(row, abandoned_in=Process(socket.gethostname(), job.pid))
+    if is_alive_here is None:
+        for peer in (*row.members, *row.processes):
+            if peer.pid == job.pid and peer.id.endswith(job.tag):
+                return replace(row, abandoned_in=Process(peer.host, peer.pid))
+    return row
 
 
 def _rank(row: Row) -> tuple[int, float]:

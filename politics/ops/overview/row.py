@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from election.record import Record, State
-from politics.health.status import JobKind, LeaseState, LeaseStatus
+from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.health.verdict import Evidence, Problem, Reason, is_unused, verdict, worst_first
 from politics.peers.peer import Peer, distinct_stores
 from politics.sharding.balance import format_ranges
@@ -55,7 +55,7 @@ class Row:
         similar: a known name that resembles that of an unknown group.
         runs: the run history, newest first, if it was read.
         lock_succeeded: the Unix time when a lock's last successful run started, according to its run history.
-        required, elsewhere, store_error, record_error: see `Evidence`.
+        required, abandoned_in, elsewhere, store_error, record_error: see `Evidence`.
     """
 
     lease: LeaseStatus
@@ -74,6 +74,7 @@ class Row:
     runs: Sequence[RunRecord] = ()
     lock_succeeded: float = 0.0
     required: bool = False
+    abandoned_in: Process | None = None
     elsewhere: bool = False
     store_error: str = ""
     record_error: str = ""
@@ -148,6 +149,7 @@ class Row:
             required=self.required,
             store_error=self.store_error,
             record_error=self.record_error,
+            abandoned_in=self.abandoned_in,
             split=self.split,
             elsewhere=self.elsewhere,
         )

@@ -13,12 +13,13 @@ from politics.ops.overview.row import Row
 from politics.peers.peer import Peer, normalize_hostname
 
 
-def with_processes(rows: Sequence[Row], processes: Mapping[str, Sequence[Peer]]) -> list[Row]:
+def with_processes(rows: Sequence[Row], processes: Mapping[str, Sequence[Peer]], *, sees_workers: bool) -> list[Row]:
     """Set `scheduler` and `processes` in the rows of jobs, and `stopped` for each schedule with no process left.
 
     Args:
         rows: the rows of all groups.
         processes: the live processes of each scheduler that uses this store.
+        sees_workers: whether a live `TokenWorker` would be among the `members` of its row.
     """
     names = {row.scheduler for row in rows if row.scheduler} | processes.keys()
     rows = [_with_scheduler(row, names) for row in rows]
@@ -27,7 +28,7 @@ def with_processes(rows: Sequence[Row], processes: Mapping[str, Sequence[Peer]])
         if row.scheduler:
             jobs.setdefault(row.scheduler, []).append(row)
     stopped = {name for name, its_jobs in jobs.items() if not processes.get(name) and _would_be_seen(its_jobs)}
-    return [_with_liveness(row, processes.get(row.scheduler, ()), stopped) for row in rows]
+    return [_with_liveness(row, processes.get(row.scheduler, ()), stopped, sees_workers=sees_workers) for row in rows]
 
 
 def _with_scheduler(row: Row, names: set[str]) -> Row:
@@ -45,8 +46,8 @@ def _would_be_seen(jobs: Sequence[Row]) -> bool:
     return latest.lease.announces and not any(row.lease.leader for row in jobs)
 
 
-def _with_liveness(row: Row, processes: Sequence[Peer], stopped: set[str]) -> Row:
-    has_no_worker = row.lease.announces and not row.scheduler and not row.members  # a live one would hold the lease
+def _with_liveness(row: Row, processes: Sequence[Peer], stopped: set[str], *, sees_workers: bool) -> Row:
+    has_no_worker = sees_workers and row.lease.is_held_between_runs and not row.members
     has_no_process = has_no_worker or row.scheduler in stopped
     if has_no_process and row.lease.state is LeaseState.OPEN and not row.lease.retired:
         return replace(row, stopped=True)

@@ -14,6 +14,7 @@ from politics.worker.history.runs import DONE, FAILED, INTERRUPTED, SKIPPED, Run
 PROBLEM_LABELS = {
     Reason.STORE: "unreachable",
     Reason.SPLIT: "split",
+    Reason.STUCK: "stuck",
     Reason.STOPPED: "no leader",
     Reason.LEADERLESS: "no leader",
     Reason.NEWBORN: "no leader",

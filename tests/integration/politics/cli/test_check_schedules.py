@@ -104,7 +104,9 @@ def test_graceful_stop_is_critical_and_leaves_a_trigger_pending(old_store: str, 
     with start():
         until(lambda: "tick" in row(old_store) and check(old_store, "shop")[0] == 0, "the start")
     until(lambda: check(old_store, "shop")[0] == 2, "the alarm")
-    assert check(old_store, "shop")[1].count("stopped") == 1
+    said = check(old_store, "shop")[1]
+    assert said.count("No leader") == 1
+    assert ("stopped" in said) == (kind == "scheduler")  # without multicast, SQLite does not show a worker's standbys
     group = row(old_store)["group"]
     assert politics("pause", group, "--store", old_store).status == 0
     assert check(old_store, "shop")[0] == 2

@@ -12,7 +12,7 @@ import pytest
 from discovery.beacon import Beacon
 from election import BadPolicy, open_register
 from election.stores import public_url
-from politics import Peer, TokenWorker
+from politics import Group, Peer, TokenWorker
 from politics.peers.peer import ANNOUNCEMENT_KIND, parse
 from tests.support.commands import politics
 from tests.support.processes import free_port, python, running
@@ -91,6 +91,34 @@ def test_restarted_store_is_not_mistaken_for_a_different_one(group):
         other = Peer(group, "b", "web2", 2, "memcached:another", store_url="memcached://cache.example.com")
         beacon.announce(ANNOUNCEMENT_KIND, other.properties())
         until(lambda: row_of(group, "--store", server.url)["split"])
+
+
+def test_flushed_store_is_not_mistaken_for_a_different_one(group, monkeypatch):
+    with Memcached() as server, Beacon() as beacon:
+        store = ("--store", server.url)
+        server.ask("flush_all")
+        for name in ("old", "older"):
+            peer = Peer(group, name, "web1", 1, f"memcached:{name}", store_url=server.url)
+            beacon.announce(ANNOUNCEMENT_KIND, peer.properties())
+        row = until(lambda: found if len((found := row_of(group, *store))["members"]) == 2 else None)
+        assert (row["elsewhere"], row["split"]) == (False, False)
+        assert "split brain" not in politics("doctor", *store).said
+        monkeypatch.setattr("politics.ops.overview.restarts.STALE_IDENTITY_SECONDS", -5.0)
+        until(lambda: row_of(group, *store)["split"], "a split that outlasts the flush")
+
+
+def test_group_status_allows_for_standbys_that_it_cannot_see(group, home, monkeypatch):
+    url = f"sqlite:///{home}/leases.db"
+    worker = TokenWorker(group=group, store=url, schedule="0 0 1 1 *", lease_ttl=5)
+    worker.start(lambda term: None)
+    try:
+        until(lambda: Group(group, store=url).status().next_run)
+    finally:
+        worker.stop()
+    monkeypatch.setattr("politics.health.verdict.HANDOVER_SECONDS", DEADLINE)
+    assert Group(group, store=url).status().ok
+    monkeypatch.setattr("politics.health.verdict.HANDOVER_SECONDS", 0.0)
+    assert [problem.reason for problem in Group(group, store=url).status().problems] == ["leaderless"]
 
 
 def test_status_never_connects_to_an_announced_store(group):

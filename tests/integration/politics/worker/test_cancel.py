@@ -6,8 +6,9 @@ import sys
 
 import pytest
 
+from politics import Group
 from tests.support import commands
-from tests.support.processes import running
+from tests.support.processes import running, suspend
 from tests.support.waiting import until
 
 APP = """
@@ -30,7 +31,7 @@ class Deaf(TokenWorker):
     perform = staticmethod(deaf)
 
 if __name__ == "__main__":  # as in a web application
-    Deaf(store=sys.argv[1]).start()
+    Deaf(store=sys.argv[1], lease_ttl=2.0, announce="announce" in sys.argv).start()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     threading.Event().wait()
 """
@@ -45,6 +46,16 @@ def name():
 def app(name, tmp_path):
     (tmp_path / "app.py").write_text(APP.replace("NAME", name))
     return tmp_path / "app.py"
+
+
+@pytest.fixture
+def move_to_another_host(monkeypatch):
+    """Return a function that puts this process into another PID namespace, as far as reports can tell."""
+    return lambda: monkeypatch.setattr("election.runtime.process_tags.own_tag", lambda: "0" * 12)
+
+
+def is_stuck(job, url):
+    return "stuck" in {problem.reason for problem in Group(job, store=url).status().problems}
 
 
 def errors(job, store):
@@ -83,6 +94,55 @@ def test_cancel_fails_until_the_process_of_an_abandoned_job_has_exited(app, name
         assert str(process.popen.pid) in refused.err
         process.stop()
     assert commands.politics("cancel", job, *store).status == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_abandoned_job_is_reported_until_its_process_is_killed(
+    app, name, old_memcached, move_to_another_host, monkeypatch
+):
+    job, url = f"{name}/bill", old_memcached.url
+    with running(sys.executable, str(app), url, "announce") as process:
+        process.line("started 1")
+        Group(job, store=url).cancel()
+        until(lambda: is_stuck(job, url))
+        (row,) = json.loads(commands.politics("status", job, "--json", "--store", url).out)
+        assert "stuck" in [problem["reason"] for problem in row["problems"]]
+        monkeypatch.setattr("politics.cli.check.RECHECK_SECONDS", 0.0)
+        checked = commands.politics("status", job, "--check", "--store", url)
+        assert (checked.status, f":{process.popen.pid}" in checked.out) == (2, True)
+        move_to_another_host()
+        until(lambda: is_stuck(job, url), "its announcement")
+    assert commands.politics("cancel", job, "--wait", "0", "--store", url).status == 75
+    monkeypatch.undo()
+    assert not is_stuck(job, url)
+    ended = commands.politics("cancel", job, "--store", url)
+    assert (ended.status, str(process.popen.pid) in ended.out) == (0, True)
+    move_to_another_host()
+    assert not Group(job, store=url).cancel(wait=0)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_cancel_fails_while_the_leader_is_frozen(app, name, old_memcached):
+    job, url = f"{name}/bill", old_memcached.url
+    with running(sys.executable, str(app), url) as leader:
+        leader.line("started 1")
+        suspend(leader.popen)
+        with pytest.raises(TimeoutError, match=str(leader.popen.pid)):
+            Group(job, store=url).cancel(wait=0)
+        with running(sys.executable, str(app), url):
+            refused = commands.politics("cancel", job, "--wait", "1h", "--store", url)
+    assert (refused.status, str(leader.popen.pid) in refused.err) == (75, True)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_only_the_host_of_a_killed_leader_knows_that_its_job_has_ended(app, name, old_memcached, move_to_another_host):
+    job, url = f"{name}/bill", old_memcached.url
+    with running(sys.executable, str(app), url) as leader:
+        leader.line("started 1")
+    assert commands.politics("cancel", job, "--store", url).status == 0
+    assert Group(job, store=url).cancel(wait=0)
+    move_to_another_host()
+    assert commands.politics("cancel", job, "--wait", "0.1", "--store", url).status == 75
 
 
 def test_repeated_option_with_one_value_is_reported():

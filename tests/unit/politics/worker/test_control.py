@@ -11,6 +11,7 @@ import pytest
 
 from election import BadPolicy, Candidate, ElectionError
 from politics import Group, Retry, Scheduler, TokenWorker
+from politics.health.verdict import Severity
 from politics.runtime.outcome import CANCELED
 from tests.unit.politics.worker.test_extra_runs import ALL_KINDS, GROUP, ON_SCHEDULE, YESTERDAY, failing
 from tests.unit.politics.worker.test_extra_runs import start as start
@@ -74,8 +75,10 @@ def test_cancel_waits_until_an_abandoned_job_has_returned(start, fake_clock, gro
     assert not group.cancel()  # the run is over
     with pytest.raises(TimeoutError, match=f"process {os.getpid()} .* without the lease"):
         group.cancel(wait=0)
+    assert Severity.CRITICAL in [problem.level for problem in group.status().problems if problem.reason == "stuck"]
     fake_clock.advance(28)
     assert returned
+    assert "stuck" not in [problem.reason for problem in group.status().problems]
     assert not group.cancel(wait=0)
 
 
