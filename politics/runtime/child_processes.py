@@ -307,7 +307,10 @@ def _suspend(name: str, processes: Iterable[ChildProcess]) -> set[ChildProcess]:
     denied = {process for process in new if not process.send(signal.SIGSTOP)}
     _log_denied(name, denied)
     if new := new - denied:
-        message = "%s: suspending the job's child processes, to be killed when it returns or this process exits: %s"
+        message = (
+            "%s: suspending the job's child processes (%s), to be killed when it returns or this process exits. "
+            "If the job is waiting for them, it is stuck until this process is restarted"
+        )
         log.warning(message, name, _pids(new))
         try:
             kill_after_exit(new)
