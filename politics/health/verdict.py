@@ -184,7 +184,10 @@ def _leadership(status: LeaseStatus, now: float, evidence: Evidence) -> Problem 
 def _without_record(status: LeaseStatus, now: float, evidence: Evidence) -> Problem | None:
     """Return the problem with a lease that no leader has written in this store."""
     if status.state is LeaseState.MISSING and not evidence.has_process:
-        text = "Not found in the store, and no members discovered. Check the group name and the store."
+        text = (
+            "Not found in the store, and no members discovered. Check the group name and the store, or try again if "
+            "the store has just been restarted."
+        )
         return Problem(Reason.NEWBORN, text)
     if not (evidence.required or evidence.has_process or status.has_runs):
         return None
