@@ -93,7 +93,7 @@ def works(url: str) -> bool:
         assert register.swap("a", b"2", version) is not None
         assert None not in register.versions(["a"] * 300)
         assert register.identity() == register.identity()
-        assert not register.remembers(1000)
+        assert not register.remembers(86_400)  # the shared server is as old as this test run
         found = probe.measure_memcached(register, 0.05, threading.Event())
         assert (found.error, found.commands, found.reached) == ("", "", True)
         assert "ss/w" not in repr(found)
