@@ -15,7 +15,8 @@ def detail_lines(row: Row, wide: bool) -> Iterator[str]:
         yield row.feed_error
     if row.similar:
         yield f"did you mean {row.similar!r}?"
-    if row.split:
+    addresses = {peer.store_url for peer in row.members or row.processes if peer.store_url}
+    if row.split and len(addresses) <= 1:  # a restart cannot explain different addresses
         yield "if the store was just restarted, check again in a minute: members notice a restart at different times"
     yield from _tick_lines(row, wide)
     yield from _pending_lines(row)

@@ -91,6 +91,7 @@ def test_restarted_store_is_not_mistaken_for_a_different_one(group):
         other = Peer(group, "b", "web2", 2, "memcached:another", store_url="memcached://cache.example.com")
         beacon.announce(ANNOUNCEMENT_KIND, other.properties())
         until(lambda: row_of(group, "--store", server.url)["split"])
+        assert "check again" not in politics("status", group, "--store", server.url).out
 
 
 def test_flushed_store_is_not_mistaken_for_a_different_one(group, monkeypatch):
@@ -105,6 +106,7 @@ def test_flushed_store_is_not_mistaken_for_a_different_one(group, monkeypatch):
         assert "split brain" not in politics("doctor", *store).said
         monkeypatch.setattr("politics.ops.overview.restarts.STALE_IDENTITY_SECONDS", -5.0)
         until(lambda: row_of(group, *store)["split"], "a split that outlasts the flush")
+        until(lambda: "check again" in politics("status", group, *store).out)
 
 
 def test_group_status_allows_for_standbys_that_it_cannot_see(group, home, monkeypatch):
