@@ -65,14 +65,15 @@ def open_registry(options: RegistryOptions, timeout: float | None = None, tls: T
         RingNotFound: the ring did not respond in time.
         StoreUnavailable: the store is unreachable.
     """
-    ring, secret = options.ring, options.secret
+    ring = options.ring
+    secret = options.secret
     if ring is not None:
         with Client(tls=tls, shared_key=Protection(None, secret, None, tls).ring_key) as client:
             RingFinger([ring], client=client).lookup_ring_any(RING_TIMEOUT_SECONDS)
     with contextlib.ExitStack() as stack:
         store = stack.enter_context(existing_register(options.store, options.servers)) if options.uses_store else None
         if store:
-            store.identity()
+            store.identity()  # raises now if the store is unreachable
         registry = Registry(
             store=store, ring=ring, secret=secret, interfaces=options.interfaces, timeout=timeout, tls=tls
         )

@@ -18,8 +18,10 @@ class FakeLease:
     """A lease that is held until it is asked to stop. Waiting on it takes no real time."""
 
     def __init__(self, name: str, fence: int) -> None:
-        self.name, self.fence = name, fence
-        self.valid, self._stop_reason = True, ""
+        self.name = name
+        self.fence = fence
+        self.valid = True
+        self._stop_reason = ""
         self._clock: Clock = FakeClock()
         self.lost = LostEvent(self)
 
@@ -73,11 +75,18 @@ class FakeTerm(Term):
         check_number(fence, "fence", minimum=0, integer=True)
         tick_ms = None if tick is None else (tick - EPOCH) // timedelta(milliseconds=1)
         number = next(value for value in (iteration, tick_ms, 1) if value is not None)
-        unit, value = ("slot", number) if tick_ms is None else ("tick", format_instant(tick_ms))
+        event_fields: dict[str, int | str]
+        if tick_ms is None:
+            label = f"iteration {number}"
+            event_fields = {"slot": number}
+        else:
+            instant = format_instant(tick_ms)
+            label = f"tick {instant}"
+            event_fields = {"tick": instant}
         assignment = Assignment(
             number,
-            f"iteration {value}" if tick is None else f"tick {value}",
-            {unit: value},
+            label,
+            event_fields,
             takeover=attempt > 1 if takeover is None else takeover,
             tick=tick and tick.astimezone(UTC),
             attempt=attempt,

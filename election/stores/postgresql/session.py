@@ -56,10 +56,9 @@ def parse(url: str) -> Settings:
         option = quoted.rstrip().rstrip('"') if text == "invalid URI query parameter" else ""
         raise ValueError(f"unknown option {option}" if option.isidentifier() else text) from None
     ports = str(settings.get("port", "")).split(",")
-    if (
-        not all(port.isdecimal() or not port for port in ports)
-        or "@" in f"{settings.get('host')}{settings.get('dbname')}"
-    ):
+    has_invalid_port = any(port and not port.isdecimal() for port in ports)
+    has_stray_at_sign = "@" in f"{settings.get('host')}{settings.get('dbname')}"
+    if has_invalid_port or has_stray_at_sign:
         # libpq mistook part of the password for a port, host or database name, which its errors would reveal.
         raise ValueError(UNESCAPED_PASSWORD_HINT)
     return settings
@@ -96,8 +95,10 @@ class PostgreSQLSession:
     """
 
     def __init__(self, settings: Settings, connect: float, timeout: float) -> None:
-        self._settings, self._timeout = settings, timeout
+        self._settings = settings
+        self._timeout = timeout
         # The server times out first, even while waiting for a lock, so abandoned sessions do not pile up.
+        # Its limit is 90% of ours, in milliseconds.
         self._preamble = (
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "
             f"SET LOCAL statement_timeout = {max(1, int(timeout * 900))}; "
@@ -136,7 +137,7 @@ class PostgreSQLSession:
                 raise _unavailable(error, self._settings) from error
         return [
             [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
-            for result in results[2:]
+            for result in results[2:]  # the first two belong to the preamble
         ]
 
     def notified_channels(self) -> set[str]:
@@ -147,7 +148,8 @@ class PostgreSQLSession:
                 self._on_notify(note)
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, self._settings) from exc
-        found, self._notified = self._notified, set()
+        found = self._notified
+        self._notified = set()
         return found
 
     def close(self) -> None:
@@ -205,12 +207,12 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
         if state
         else any(item in text for item in _PERMANENT_MESSAGES)
     )
-    if state == "42501":
+    if state == "42501":  # insufficient_privilege
         text += " (grant SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE on its schema to create it)"
     elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # that means wrong column types
         text += " (use PostgreSQL itself: CockroachDB and other compatible databases lack features that leases need)"
     elif "unsupported startup parameter" in text:  # PgBouncer has no SQLSTATE of its own for this
         text += f" ({POOLER_OPTIONS_HINT})"
-    elif state == "57014":
+    elif state == "57014":  # query_canceled, as by statement_timeout
         text += " (the server is overloaded, or another transaction has locked politics_cells)"
     return StoreUnavailable(f"PostgreSQL at {describe_endpoint(settings)} cannot be used: {text}", permanent=permanent)

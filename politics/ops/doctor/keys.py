@@ -18,7 +18,9 @@ def check_keys(protection: Protection, announcements: Mapping[str, Mapping[str, 
     if protection.has_weak_secret:
         yield advice(SUBJECT, WEAK_SECRET_PROBLEM, WEAK_SECRET_REMEDY)
     keys = protection.accepted_keys
-    matching, different, unsigned = set[str](), set[str](), set[str]()
+    matching = set[str]()
+    different = set[str]()
+    unsigned = set[str]()
     for name, properties in announcements.items():
         try:
             url = str(parse(name, properties, b"", 0.0).service_url)
@@ -26,8 +28,10 @@ def check_keys(protection: Protection, announcements: Mapping[str, Mapping[str, 
             continue
         if "mac" not in properties:
             unsigned.add(url)
+        elif is_signed_with(keys, name, properties):
+            matching.add(url)
         else:
-            (matching if is_signed_with(keys, name, properties) else different).add(url)
+            different.add(url)
     if different:
         problem = "a different key or secret than this host's" if keys else "a key or secret, but this host has none"
         yield advice(SUBJECT, f"services are signed with {problem}: {abbreviate(sorted(different))}", MISMATCH_REMEDY)

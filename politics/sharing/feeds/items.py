@@ -53,7 +53,9 @@ class Items:
     """
 
     def __init__(self, name: str, options: Options, feed: Feed | None = None) -> None:
-        self._name, self._options, self._feed = name, options, feed
+        self._name = name
+        self._options = options
+        self._feed = feed
         self._policy = LeasePolicy(ttl=options.get("lease_ttl", 10.0))
         self._item: ItemTerm | None = None
 
@@ -62,7 +64,8 @@ class Items:
         if self._feed and not self._feed.begun:
             raise RuntimeError(f"Feed {self._name!r} has not started. Put the loop inside `with feed(…) as offered:`")
         # Each loop gets its own worker, which stops with the loop even if this object lives on.
-        work, before = ItemWorker(self._name, self._policy, self._options, self._feed), count_exit_references()
+        work = ItemWorker(self._name, self._policy, self._options, self._feed)
+        references_before = count_exit_references()
         try:
             work.begin()
             while item := work.consumer.take():
@@ -72,8 +75,9 @@ class Items:
             if work.error:
                 raise work.error
         except GeneratorExit:
+            # Python closes a generator in the same way after a `break` and after an error in the loop body.
             frame = inspect.currentframe()
-            if error := loop_exit_error(frame and frame.f_back, before):
+            if error := loop_exit_error(frame and frame.f_back, references_before):
                 self._fail(error)
             raise
         finally:
@@ -119,14 +123,18 @@ class Items:
     def _fail(self, error: str) -> None:
         """Mark the current item as failed, unless it is already done."""
         if self._item and self._item.outcome is None:
-            self._item.outcome, self._item.result = ItemOutcome.FAILED, truncate_error(error)
+            self._item.result = truncate_error(error)
+            self._item.outcome = ItemOutcome.FAILED
 
 
 class ItemWorker:
     """The machinery behind one loop: a consumer, its session thread, and a thread that tracks the feeder."""
 
     def __init__(self, name: str, policy: LeasePolicy, options: Options, feed: Feed | None) -> None:
-        self._name, self._policy, self._clock, self._feed = name, policy, SystemClock(), feed
+        self._name = name
+        self._policy = policy
+        self._clock = SystemClock()
+        self._feed = feed
         self._store = options.get("store")
         self._register = find_store(self._store, options.get("servers"))
         self._candidate = Candidate(self._register, name, policy, on_event=options.get("on_event"))
@@ -136,7 +144,8 @@ class ItemWorker:
         self.error: Exception | None = None
         """The error that ends the loop early, if any."""
         self._forked = fork_detector()
-        self._started_at, self._warned = self._clock.now(), False
+        self._started_at = self._clock.now()
+        self._warned = False
         self._first_fence = 0  # identifies the feeder at the time the loop started
 
     def begin(self) -> None:
@@ -183,17 +192,22 @@ class ItemWorker:
 
     def _on_record(self, view: View) -> None:
         """Handle one read of the record. Returning None declines the lease."""
-        state, record, waited = FeedState.of(view.record), view.record, self._clock.now() - self._started_at
+        record = view.record
+        state = FeedState.of(record)
+        waited = self._clock.now() - self._started_at
         fence = record.fence if record else 0
         self._first_fence = self._first_fence or fence
+        feeder_changed = fence != self._first_fence
+        waited_for_fix = waited > FIXED_FEEDER_WAIT_POLLS * self._policy.poll
+        # `complete` is True after the last item, or the text of the error that stopped the feed.
         if state.complete is True:
             self.consumer.close()
-        elif state.complete and (fence != self._first_fence or waited > FIXED_FEEDER_WAIT_POLLS * self._policy.poll):
+        elif state.complete and (feeder_changed or waited_for_fix):
             self.error = CannotTravel(f"{self._name}: {state.complete}")
             self.consumer.close()
         elif record and record.state is State.HELD and (address := decode_address(record.note, COORDINATOR_KEY)):
             self.consumer.follow(CoordinatorInfo(address, fence, 0))
-            self._warned = True
+            self._warned = True  # a feeder exists, so the advice to start one would be wrong
         elif waited > 1.5 * self._policy.ttl and not self._warned and not self._feed:
             self._warned = True
             where = f" in the store {store}" if (store := address_of(self._register)) else ""
@@ -224,7 +238,8 @@ def items(feed: str | Feed, **options: Unpack[Options]) -> Items:
     """
     local_feed = feed if isinstance(feed, Feed) else None
     if isinstance(feed, Feed):
-        options, feed = {**feed.options, **options}, feed.name
+        options = {**feed.options, **options}
+        feed = feed.name
     check_options(options)
     reject_fast_failover(options.get("fast_failover"), "A feed")
     return Items(check_name(feed), options, local_feed)
