@@ -131,7 +131,7 @@ def test_last_release_and_fast_failover_replace_each_other(
     assert list(tmp_path.glob("politics-*")), "the term has no mark"
     for settings in ({"within": old}, fast):  # the second must not apply the dead leader's mark to the old release
         (standby,) = stage.start(**settings)
-        stage.log(standby.name, "the leader is")
+        stage.log(standby.name, f"(process {leader.pid})")  # it has read the leader's record
         killed = leader.send(signal.SIGKILL)
         assert stage.wait("slot", who=standby.name)["t"] > killed
         leader = stage.processes[stage.wait("claim", who=standby.name)["who"]]
