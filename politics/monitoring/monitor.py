@@ -130,7 +130,12 @@ class Monitor:
 
 
 def _key(sample: Sample) -> str:
-    return json.dumps([sample.name, sample.labels])
+    return _encode_key(sample.name, tuple(sample.labels.items()))
+
+
+@functools.lru_cache(maxsize=20_000)  # an idle process publishes the same keys every second
+def _encode_key(name: str, labels: tuple[tuple[str, str], ...]) -> str:
+    return json.dumps([name, dict(labels)])
 
 
 def _pooled(totals: Samples, live: Sequence[Samples]) -> Iterator[Sample]:
