@@ -47,7 +47,7 @@ class View:
         since = received
         marked_until = None
         is_same_write = self.record is not None and self.record.key == record.key and self.generation == generation
-        if is_same_write:  # the holder has not renewed, so the wait goes on
+        if is_same_write:  # the holder has not renewed, so the wait continues
             since = self.since
             marked_until = self.marked_until
         fence = max(self.fence, record.fence)

@@ -66,7 +66,7 @@ class LeaseStatus:
     Attributes:
         name: the lease's name.
         written: when the record was written or found missing, on the observer's clock.
-        holder: the process that holds the lease, or held it until it fell silent.
+        holder: the process that holds the lease, or held it until it stopped renewing.
         ttl: the length of the lease in seconds.
         work: the state of the current or last run, as stored: one of `ticks.STATES`, or `done` for an iteration.
         latest: the state of the last run that was not a backfill, one of `ticks.STATES`.

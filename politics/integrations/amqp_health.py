@@ -27,7 +27,7 @@ class ConsumerHealth:
             self._has_given_up = False
 
     def gave_up(self, error: str) -> None:
-        """Note that a message has failed for good. That is reported until another succeeds, or for a minute."""
+        """Note that a message has failed permanently. That is reported until another succeeds, or for a minute."""
         self._streak.fail(error)
         self._streak.start()
         self._blocked_since = math.inf

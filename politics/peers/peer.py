@@ -46,7 +46,7 @@ class Peer:
         store_url: the store's address without credentials. Empty for peers found only through the store, for custom
             registers and for releases that do not announce it.
         prefix: the `?prefix=` of its store URL, or empty.
-        timing: its schedule and `lease_ttl`, as texts that are equal among members that agree.
+        timing: its schedule and `lease_ttl`, as strings that are equal among members that agree.
     """
 
     group: str

@@ -9,7 +9,7 @@ MAX_TEXT_BYTES = 80
 
 
 class Timing(NamedTuple):
-    """Each field is a text to compare and to display. It is empty if the member does not announce that setting.
+    """Each field is a string to compare and to display. It is empty if the member does not announce that setting.
 
     Attributes:
         schedule: the cron schedule, the `iteration_length`, or a checksum of a `Scheduler`'s jobs.
@@ -40,16 +40,16 @@ def timing_of(schedule: str, lease_ttl: float) -> Timing:
 
 
 def describe_jobs(schedules: Mapping[str, object]) -> str:
-    """Describe the schedules of a `Scheduler`, by job name, in a text that changes if any of them does."""
+    """Describe the schedules of a `Scheduler`, by job name, in a string that changes if any of them does."""
     lines = sorted(f"{name} {schedule}" for name, schedule in schedules.items())
     checksum = _checksum("\n".join(lines))
     return f"a job list of {len(lines)} with checksum {checksum}"
 
 
 def parse_timing(properties: Mapping[str, str]) -> Timing:
-    """Read a peer's timing. A text that is not safe to display counts as not announced."""
-    texts = (properties.get(name, "") for name in Timing._fields)
-    return Timing(*(text if _fits(text) else "" for text in texts))
+    """Read a peer's timing. A value that is not safe to display counts as not announced."""
+    values = (properties.get(name, "") for name in Timing._fields)
+    return Timing(*(text if _fits(text) else "" for text in values))
 
 
 def _fits(text: str) -> bool:

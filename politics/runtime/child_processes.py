@@ -128,7 +128,7 @@ class JobChildren:
     # The job has returned.
 
     def spare(self) -> None:
-        """Leave the children running, because the job has ended by itself."""
+        """Leave the children running, because the job was not asked to stop."""
         self._ask_threads()
         self._is_over.set()
         if self._known:
@@ -151,7 +151,7 @@ class JobChildren:
             return
         log.warning("%s: ending child processes that the stopped job left running: %s", self._name, _pids(family))
         if seconds > 0 and not family & _suspended:
-            # All at once, or a script would go on to its next command when the current one dies.
+            # Signal them together, or a script would start its next command when the current one dies.
             family = family_of(family, suspend=True)
             for signum in (signal.SIGTERM, signal.SIGCONT):
                 for process in family:

@@ -7,7 +7,7 @@ Python cannot kill a thread, so the watchdog escalates:
 2. At the `time_limit`, or when an operator cancels the job, it sets `term.lost`, which also cancels an async job.
 3. If the job has still not returned after `grace`, it has the supervisor abandon the job.
 
-When a job's lease expires, its successor does not wait for `grace`, so its child processes are suspended at once. The
+The successor of a job whose lease expires does not wait for `grace`, so its children are suspended immediately. The
 job may be waiting for them, so step 3 then applies too.
 
 The job's thread and the watchdog race to report the outcome, and only the first one does.

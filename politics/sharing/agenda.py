@@ -28,7 +28,7 @@ ITEM_COUNT_KEY = "n"
 WAIT_KEY = "wait"
 """Present from the end of an unfinished round until a leader has waited for that round's sessions to expire."""
 FAILED_KEY = "bad"
-"""Present once an item of the round has failed for good, so that the round also fails under the next leader."""
+"""Present once an item of the round has failed permanently, so that the round also fails under the next leader."""
 MAX_METADATA_CHARS = 590
 """Metadata of this length fits into any record."""
 OMITTED_FOR_SPACE = (
@@ -67,9 +67,9 @@ class ItemMetadata:
         self.progress: Callable[[], list[Any]] = progress.encode
         """Returns the current encoded progress. Replaced once the coordinator exists."""
         self.has_failed = has_failed
-        """Whether an item failed for good under an earlier leader."""
+        """Whether an item failed permanently under an earlier leader."""
         self.error: Callable[[], str] = str
-        """Returns why an item has failed for good under this leader, if one has. Replaced like `progress`."""
+        """Returns why an item has failed permanently under this leader, if one has. Replaced like `progress`."""
         self.retries: Callable[[], Failures] = Failures
         """Returns the failures of an item that is being retried, and so holds up the round. Replaced likewise."""
 
@@ -139,7 +139,7 @@ class ItemAgenda:
         self._record_is_current = False
         self._open_round: int | None = None  # the round that the last leader was running
         self._must_wait = False  # whether a round before that has ended unfinished
-        self._has_failed = False  # whether an item of the `_known` round has failed for good
+        self._has_failed = False  # whether an item of the `_known` round has failed permanently
         self.note: ItemMetadata | None = None
         """The metadata of the current round, or None if the round is skipped."""
 

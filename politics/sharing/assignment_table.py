@@ -224,7 +224,7 @@ class AssignmentTable:
                     self._give_up(number, f"its process crashed {crashes} times")
 
     def end(self, consumer: str, number: int, fence: int, outcome: ItemOutcome, now: float, error: str = "") -> None:
-        """Record the outcome of an item. Idempotent. An item that is DONE with an `error` has failed for good.
+        """Record the outcome of an item. Idempotent. An item that is DONE with an `error` has failed permanently.
 
         Completed work counts even after its session has ended, unless another consumer now holds the item. For an item
         in doubt it counts only when the doubt ends, because another consumer may still claim the item.

@@ -95,7 +95,7 @@ class Coordinator:
             return self._table.progress(self._own).encode()
 
     def item_error(self) -> str:
-        """Return why an item has failed for good, or an empty string if none has."""
+        """Return why an item has failed permanently, or an empty string if none has."""
         with self._lock:
             return self._table.error
 

@@ -46,7 +46,7 @@ MAX_WORKERS_IN_WARNING = 10
 
 
 class BucketFailed(Exception):
-    """Ends a round in which a bucket has failed for good. The worker that ran the bucket has logged the traceback."""
+    """Ends a round in which a bucket has failed permanently. The worker that ran it has logged the traceback."""
 
 
 class BucketWorker(Worker, Protocol):

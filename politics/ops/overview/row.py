@@ -27,7 +27,7 @@ class ItemCounts:
     Attributes:
         total: None if the leader did not respond, or the feed has not ended.
         hands: the items that each `host:pid` is working on.
-        dead_letters: how many of a feed's items have failed for good.
+        dead_letters: how many of a feed's items have failed permanently.
     """
 
     total: int | None

@@ -18,7 +18,7 @@ from politics.worker.slots import first_line
 from politics.worker.triggers import read_trigger
 
 DONE, FAILED, INTERRUPTED, SKIPPED = OUTCOMES = "done", "failed", "interrupted", "skipped"
-# These three texts are part of the stored format, so never reword them: a row has no column for the kind of error, and
+# These messages are part of the stored format, so never reword them: a row has no column for the kind of error, and
 # older releases drop any new column when they rewrite the cell.
 CRASH_ERROR = "the process died or stopped responding"
 ABANDONED_ERROR = "the lease was released before the run finished"
