@@ -37,7 +37,7 @@ class LeasePoller:
     ) -> None:
         self.name = check_name(name)
         self.policy = policy
-        self._register = with_default_methods(register.shard(name))
+        self._register = with_default_methods(register.shard(name), stacklevel=4)  # the caller of `Candidate`
         self._clock = clock
         self._on_event = on_event
         self._rng = rng

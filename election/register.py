@@ -259,11 +259,11 @@ _EXTRA_METHODS = (
 )
 
 
-def with_default_methods(register: Register) -> FullRegister:
+def with_default_methods(register: Register, *, stacklevel: int = 3) -> FullRegister:
     """Add any missing default methods to the class of `register`, warning if it should subclass `Register`."""
     cls, inherited = type(register), ("version", "versions", "swap_many", "generation", "watch")
     if not all(hasattr(register, name) for name in inherited):
-        warnings.warn(f"{cls.__name__} must subclass election.Register", DeprecationWarning, stacklevel=3)
+        warnings.warn(f"{cls.__name__} must subclass election.Register", DeprecationWarning, stacklevel=stacklevel)
     for name in (*inherited, *_EXTRA_METHODS):
         if not hasattr(register, name):
             setattr(cls, name, getattr(FullRegister, name))

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from election.runtime.forks import ProcessLocal
 
-if sys.platform == "linux":
+if sys.platform != "win32":
     import resource
 
 _SHARED_HELPERS = (b"from multiprocessing.resource_tracker import", b"from multiprocessing.forkserver import")
