@@ -28,7 +28,6 @@ from politics.worker.agenda import Agenda, SlotAgenda
 from politics.worker.attempts import Retry
 from politics.worker.campaign import TokenRun
 from politics.worker.cron.agenda import TickAgenda
-from politics.worker.cron.schedule import Zone
 from politics.worker.executor import Work
 from politics.worker.history.writer import HistoryWriter
 from politics.worker.leadership import ShadowableProperty, read_leader
@@ -48,9 +47,10 @@ W = TypeVar("W", bound=Callable[..., object])
 class GroupWorker(Member, Daemon, Generic[W]):
     """The settings, hooks and entry points shared by `TokenWorker` and `StaticQueueWorker`. `W` is the job's type."""
 
-    iteration_length: Duration = 60.0
+    # These are a `Duration` and a `Zone`. Released programs read them as a number and a string, and must type-check.
+    iteration_length: Any = 60.0
+    timezone: Any = "UTC"
     schedule: str | Sequence[str] | None = None
-    timezone: Zone = "UTC"
     catch_up: str = "latest"
     deadline: Duration | None = None
     jitter: Duration = 0.0
