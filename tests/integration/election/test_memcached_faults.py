@@ -1,7 +1,6 @@
 """memcached restarts, is flushed, evicts the record or goes down in the middle of a term."""
 
 import signal
-import socket
 from collections.abc import Callable
 
 import pytest
@@ -10,7 +9,7 @@ from tests.integration.conftest import MakeStage
 from tests.support.harness import SLACK
 from tests.support.programs.token_worker import now
 from tests.support.servers.memcached import Memcached
-from tests.support.waiting import SOON, until
+from tests.support.waiting import until
 
 TTL = 2.5
 
@@ -24,20 +23,7 @@ def flush(server: Memcached) -> None:
 
 
 def evict(server: Memcached) -> None:
-    """Fill memcached with items of the record's size until the record is evicted."""
-    with (
-        socket.create_connection(("127.0.0.1", server.port), timeout=SOON) as connection,
-        connection.makefile("rb") as responses,
-    ):
-        connection.sendall(b"mg politics:pork v\r\n")
-        value = responses.read(int(responses.readline().split()[1]))
-        assert responses.readline() == b"\r\n"
-        for batch in range(1000):
-            items = (b"ms pork%08d:%08d %d q\r\n%b\r\n" % (batch, item, len(value), value) for item in range(1000))
-            connection.sendall(b"".join(items) + b"mg politics:pork\r\n")
-            if responses.readline() == b"EN\r\n":
-                return
-    raise AssertionError("the record was not evicted")
+    server.evict("politics:pork")
 
 
 @pytest.mark.parametrize("lose", [restart, flush, evict])

@@ -69,21 +69,25 @@ class Memcached(ServerProcess):
         raise AssertionError(f"{until} did not increase")
 
     def evict(self, key: str) -> None:
-        """Write items of the same size until `key` is evicted. Requires `-o no_lru_maintainer,no_lru_crawler`."""
-        with socket.create_connection((self.host, self.port), timeout=SOON) as connection:
-            responses = connection.makefile("rb")
-            connection.sendall(b"get %b\r\n" % key.encode())
-            if not (answer := responses.readline()).startswith(b"VALUE"):
-                return
-            value = responses.read(int(answer.split()[3]) + len(b"\r\nEND\r\n")).removesuffix(b"END\r\n")
-            for batch in range(200):
-                items = (
-                    b"set %b:%d:%d 0 0 %d noreply\r\n%b" % (key.encode(), batch, number, len(value) - 2, value)
-                    for number in range(1000)
-                )
-                connection.sendall(b"".join(items) + b"touch %b 0\r\n" % key.encode())
-                if responses.readline() == b"NOT_FOUND\r\n":
+        """Write items of the same size until `key` is evicted.
+
+        Each size class evicts separately. The size includes the key and the flags, and changes as a record is renewed.
+        """
+        with (
+            socket.create_connection((self.host, self.port), timeout=SOON) as connection,
+            connection.makefile("rb") as responses,
+        ):
+            for batch in range(1000):
+                connection.sendall(b"mg %b s f u\r\n" % key.encode())  # `u`: this read does not count as a use
+                status, *fields = responses.readline().split()
+                if status == b"EN":
                     return
+                size, flags = (int(field[1:]) for field in fields)
+                requests = []
+                for number in range(1000 * batch, 1000 * (batch + 1)):
+                    filler = b"%0*d" % (len(key), number)
+                    requests.append(b"set %b %d 0 %d noreply\r\n%b\r\n" % (filler, flags, size, b"x" * size))
+                connection.sendall(b"".join(requests))
         raise AssertionError(f"{key} was not evicted")
 
 
