@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Any, get_type_hints
 import pytest
 
 from discovery import TupleSpace
+from election.durations import Duration
 from politics import BadPolicy, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
 from politics.jobs import Jobs
 from politics.runtime.validation import METHODS
 from politics.sharding.shard_worker import ShardOptions
 from politics.testing import WorkerClock
+from politics.worker.cron.schedule import Zone
 from politics.worker.token_worker import WorkerOptions
 from tests.support.logs import logs_warning
 from tests.support.waiting import until
@@ -294,6 +296,7 @@ def test_negative_string_is_rejected_as_a_flag(switch: str) -> None:
 @pytest.mark.parametrize(("kind", "options"), [(TokenWorker, WorkerOptions), (ShardWorker, ShardOptions)])
 def test_each_option_is_a_documented_class_attribute(kind: type, options: type) -> None:
     settings = {name: hint for part in kind.__mro__ for name, hint in inspect.get_annotations(part).items()}
+    settings |= {"iteration_length": Duration, "timezone": Zone}  # declared as `Any`, for released programs
     for name, hint in get_type_hints(options).items():
         if name != "on_event":
             assert name in settings, f"declare {name} in the class too, with its default"
