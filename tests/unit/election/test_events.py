@@ -147,7 +147,8 @@ def test_iteration_events_reach_the_hook_and_the_log(caplog: pytest.LogCaptureFi
     assert (skipped.count or 0) >= 3
     assert "asked to stop" in (interrupted.reason or "")
     logged = [vars(record) for record in caplog.records if getattr(record, "event", "").startswith("slot")]
-    assert [entry["event"] for entry in logged] == [str(event.kind) for event in slots]
+    # The watchdog logs an overdue run from its own thread, so the order can differ.
+    assert sorted(entry["event"] for entry in logged) == sorted(str(event.kind) for event in slots)
     assert all((entry["group"], entry["fence"]) == ("events", slots[0].fence) for entry in logged)
     terms = [vars(record) for record in caplog.records if getattr(record, "event", "") in ("elected", "ended")]
     assert [(entry["event"], entry["slot"]) for entry in terms] == [("elected", 1), ("ended", 1)]
