@@ -33,13 +33,18 @@ class PartialLine:
         """Return whether the line is complete. Blocks for a few seconds, or until the file grows."""
         status, started_at = os.fstat(self._file.fileno()), uptime()
         if status.st_size != self._size:
+            is_first_look = self._size < 0
             self._size, self._since = status.st_size, started_at
+            if not is_first_look:  # it may have grown after the caller's last read
+                return False
         if self._since < started_at or time.time() - status.st_mtime < OLD_FILE_SECONDS:
             while uptime() < started_at + QUIET_SECONDS:
                 time.sleep(POLL_SECONDS)
                 if os.fstat(self._file.fileno()).st_size != self._size:
                     return False
         writers = _writers(self._file)
+        if os.fstat(self._file.fileno()).st_size != self._size:  # a writer may have appended and closed it meanwhile
+            return False
         if writers and not self._warned:
             message = "%s: waiting for the rest of the last line; process %d has the file open for writing"
             log.warning(message, self._file.name, max(writers))
