@@ -134,10 +134,12 @@ class LineSource(Source):
         while True:
             block = file.read()
             if not block:
-                if _is_finished(file, rest, last_line):
+                if not _is_finished(file, rest, last_line):
+                    yield None
+                    continue
+                block = file.read()  # a writer may have appended the rest and closed the file since the read above
+                if not block:
                     break
-                yield None
-                continue
             rest, start = rest + block, 0
             while found := item_pattern.match(rest, start):
                 item, size = self._item(file, rest[start : found.end() - 1], offset)

@@ -30,21 +30,20 @@ class PartialLine:
         self._file, self._size, self._since, self._warned = file, -1, 0.0, False
 
     def is_complete(self) -> bool:
-        """Return whether the line is complete. Blocks for a few seconds, or until the file grows."""
+        """Return whether the file's writers have finished. Blocks for a few seconds, or until the file grows.
+
+        A writer may have appended more before it finished, so read to the end again afterwards.
+        """
         status, started_at = os.fstat(self._file.fileno()), uptime()
         if status.st_size != self._size:
-            is_first_look = self._size < 0
-            self._size, self._since = status.st_size, started_at
-            if not is_first_look:  # it may have grown after the caller's last read
-                return False
+            self._size = status.st_size
+            self._since = started_at
         if self._since < started_at or time.time() - status.st_mtime < OLD_FILE_SECONDS:
             while uptime() < started_at + QUIET_SECONDS:
                 time.sleep(POLL_SECONDS)
                 if os.fstat(self._file.fileno()).st_size != self._size:
                     return False
         writers = _writers(self._file)
-        if os.fstat(self._file.fileno()).st_size != self._size:  # a writer may have appended and closed it meanwhile
-            return False
         if writers and not self._warned:
             message = "%s: waiting for the rest of the last line; process %d has the file open for writing"
             log.warning(message, self._file.name, max(writers))

@@ -182,6 +182,30 @@ with open({str(path)!r}, "w") as log:
         assert [each for each in found if each] == [(["two"], 8), (["thr"], 11)]
 
 
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.usefixtures("quick")
+def test_line_that_is_completed_while_it_is_checked_is_fed_whole(
+    path: Path, monkeypatch: pytest.MonkeyPatch, moment: str
+) -> None:
+    path.write_text("one\ntw")
+    is_complete = partial_line.PartialLine.is_complete
+
+    def finish_writing() -> None:
+        with path.open("a") as file:
+            file.write("o\n")
+
+    def check_beside_a_writer(last_line: partial_line.PartialLine) -> bool:
+        if moment == "before":
+            finish_writing()
+        verdict = is_complete(last_line)
+        if moment == "after":
+            finish_writing()
+        return verdict
+
+    monkeypatch.setattr(partial_line.PartialLine, "is_complete", check_beside_a_writer)
+    assert read_items(path) == [["one", "two"]]
+
+
 @pytest.mark.usefixtures("quick")
 def test_process_can_feed_a_file_that_it_still_has_open(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partial_line, "OWN_WRITER_WAIT_SECONDS", 0.1)
