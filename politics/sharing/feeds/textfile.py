@@ -237,10 +237,10 @@ def _match_magic(table: dict[bytes, Any], begin: bytes) -> Any:
 
 def _check_utf8(path: str, sample: bytes) -> None:
     """Reject text that is clearly not UTF-8. A few invalid bytes in otherwise valid text are tolerated."""
-    for retry_request, first in (("le", 1), ("be", 0)):
+    for byte_order, first in (("le", 1), ("be", 0)):
         zeros = [sample[begin::2].count(0) if b"\0" in sample else 0 for begin in (first, 1 - first)]
         if zeros[0] > len(sample) / 4 and zeros[1] < len(sample) / 100:
-            raise ValueError(f"{path} is UTF-16 without a byte-order mark. Pass encoding='utf-16-{retry_request}'")
+            raise ValueError(f"{path} is UTF-16 without a byte-order mark. Pass encoding='utf-16-{byte_order}'")
     decoder = codecs.getincrementaldecoder("utf-8")("ignore")  # a log may end mid-character
     legible = decoder.decode(sample).encode()
     wrong = len(sample) - len(decoder.getstate()[0]) - len(legible)
