@@ -135,12 +135,13 @@ def test_poison_item_is_dead_lettered_and_can_be_retried_from_the_cli(
 
 
 def test_poison_item_in_a_plain_loop_is_dead_lettered(options: Options) -> None:
+    """It is the last item. An earlier one is tried again until another item succeeds, which depends on the backoff."""
     seen = []
 
     def loop() -> None:
         for number in items("numbers", **options):
             seen.append(number)
-            if number == 1:
+            if number == 2:
                 raise ValueError("no such customer")
 
     with feed("numbers", lambda: range(3), attempts=2, **options):
@@ -148,7 +149,7 @@ def test_poison_item_in_a_plain_loop_is_dead_lettered(options: Options) -> None:
             with pytest.raises(ValueError, match="customer"):
                 loop()
         loop()
-    assert sorted(seen) == [0, 1, 1, 2]
+    assert seen == [0, 1, 2, 2]
 
 
 def test_sys_exit_in_the_source_ends_all_loops(options: Options) -> None:
