@@ -135,13 +135,15 @@ def test_process_local_is_rebuilt_once_in_a_child():
 
 def test_fork_callbacks_print_nothing_at_exit():
     script = """
+import uuid
 from discovery import Registry
 
 class Service:
     def ping(self): ...
 
-with Registry("shop") as registry:
+with Registry(uuid.uuid4().hex) as registry:  # another test run on this host must not have the name
     registry.register("Service", Service())
 """
-    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
     assert "Exception ignored" not in result.stderr
