@@ -174,8 +174,14 @@ def coroutine_ending(ending, store, caplog):
     async def main():
         task = asyncio.create_task(work_while_leading("job", job, store=store, lease_ttl=4))
         runs = 1 if ending == "returns" or JOBS[ending] is raises_when_stopped else 2
-        while len(calls) < runs and not task.done():
-            await asyncio.sleep(0.01)
+        try:
+            while len(calls) < runs and not task.done():
+                await asyncio.sleep(0.01)
+        finally:
+            # Otherwise the garbage collector logs the job's SystemExit during some later test. Before Python 3.11.8,
+            # that can break an `ast.parse` in progress (CPython issue 106905).
+            if task.done() and not task.cancelled():
+                task.exception()
         return "canceled" in ending and is_rejected(Group("job", store=store)), task.done()
 
     rejected, stops = False, True
