@@ -61,8 +61,10 @@ def run(number: int, busy: bool, arguments: list[str]) -> int:
             done = subprocess.run([sys.executable, *arguments], cwd=ROOT, stdout=output, stderr=subprocess.STDOUT)
             seconds, cpu = time.monotonic() - begun, os.times().children_user - used
         output.seek(0)
-        lines = output.read().splitlines()
-    failed = [line for line in lines if line.startswith(("FAILED ", "ERROR ", "SKIPPED "))]
+        text = output.read()
+    lines = text.splitlines()
+    summary = text.partition("short test summary info")[2].splitlines()  # captured logs have ERROR lines too
+    failed = [line for line in summary if line.startswith(("FAILED ", "ERROR ", "SKIPPED "))]
     last = lines[-1].strip("= ") if lines else "no output"
     print(f"run {number}: {last}; {seconds:.0f} s, {cpu:.0f} s of user time", *failed, sep="\n    ", flush=True)
     if done.returncode == 0 and not failed:
