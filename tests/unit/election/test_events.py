@@ -119,6 +119,9 @@ class Worker(TokenWorker):
         if event.kind is EventKind.SLOT_INTERRUPTED:
             self.interrupted.set()
 
+    def is_overdue(self, term: Any) -> bool:
+        return any(event.kind is EventKind.SLOT_OVERDUE and event.slot == term.iteration for event in self.events)
+
     def perform(self, term: Any) -> None:
         match [event.kind for event in self.events].count(EventKind.SLOT_STARTED):
             case 1:
@@ -126,6 +129,7 @@ class Worker(TokenWorker):
             case 2:
                 raise ValueError("bad pork")
             case 3:
+                until(lambda: self.is_overdue(term), "the overdue event")
                 term.lost.wait(4 * self.iteration_length)
             case _:
                 threading.Timer(0.01, self.stop).start()
@@ -139,16 +143,16 @@ def test_iteration_events_reach_the_hook_and_the_log(caplog: pytest.LogCaptureFi
     worker.start()
     assert worker.interrupted.wait(DEADLINE)
     worker.stop()
-    slots = [event for event in worker.events if event.slot is not None]
+    # The watchdog reports an overdue run from its own thread, so that event has no fixed place in the order.
+    until(lambda: any(getattr(record, "event", "") == "slot_overdue" for record in caplog.records), "its log line")
+    slots = [event for event in worker.events if event.slot is not None and event.kind is not EventKind.SLOT_OVERDUE]
     ends = [EventKind.SLOT_DONE, EventKind.SLOT_FAILED, EventKind.SLOT_DONE, EventKind.SLOT_INTERRUPTED]
     assert [event.kind for event in slots if event.kind in ends] == ends
-    *_, skipped = (event for event in slots if event.kind is EventKind.SLOTS_SKIPPED)
+    assert max(event.count or 0 for event in slots if event.kind is EventKind.SLOTS_SKIPPED) >= 3
     interrupted = slots[-1]
-    assert (skipped.count or 0) >= 3
     assert "asked to stop" in (interrupted.reason or "")
     logged = [vars(record) for record in caplog.records if getattr(record, "event", "").startswith("slot")]
-    # The watchdog logs an overdue run from its own thread, so the order can differ.
-    assert sorted(entry["event"] for entry in logged) == sorted(str(event.kind) for event in slots)
+    assert [entry["event"] for entry in logged if entry["event"] != "slot_overdue"] == kinds(slots)
     assert all((entry["group"], entry["fence"]) == ("events", slots[0].fence) for entry in logged)
     terms = [vars(record) for record in caplog.records if getattr(record, "event", "") in ("elected", "ended")]
     assert [(entry["event"], entry["slot"]) for entry in terms] == [("elected", 1), ("ended", 1)]
