@@ -1,6 +1,6 @@
 """Awaits blocking operations from asyncio.
 
-Each operation gets a dedicated thread. In a pool such as that of `asyncio.to_thread`, waiting borrowers could occupy
+Each operation gets a dedicated thread. In a pool, such as `asyncio.to_thread` uses, waiting borrowers could occupy
 every thread while the holder needs one to return its loan.
 """
 

@@ -135,7 +135,7 @@ class TriggeredRun:
 
     def _check_tick(self, record: Record, tick: ticks.Tick) -> TriggerResult | None:
         if self._run is None and tick.trigger == self._id and tick.backfill == self._backfill and tick.at % 1000:
-            # Later ticks keep the trigger's id, and those of a short interval are not whole seconds either.
+            # Later ticks keep the trigger's id, and ticks of a short interval are not whole seconds either.
             earlier = self._own_runs()
             if not earlier or earlier[0].iteration == tick.term_tick:
                 self._run = tick.at

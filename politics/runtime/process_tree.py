@@ -106,7 +106,7 @@ def find_process(pid: int) -> ChildProcess | None:
 
 
 def find_processes(pids: Iterable[int]) -> set[ChildProcess]:
-    """Return those of these processes that are alive, except for helpers that belong to no job."""
+    """Return the given processes that are alive, except for helpers that belong to no job."""
     reaper = _reaper.get().pid
     return {process for pid in pids if pid != reaper and not _is_helper(pid) and (process := find_process(pid))}
 
@@ -117,7 +117,7 @@ def _is_helper(pid: int) -> bool:
 
 
 def family_of(processes: Iterable[ChildProcess], *, suspend: bool = False) -> set[ChildProcess]:
-    """Return those of these processes that are alive, and their descendants.
+    """Return the given processes that are alive, and their descendants.
 
     With `suspend`, each is stopped before its children are listed, so that it can neither add one nor react to them.
     """

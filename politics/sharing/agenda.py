@@ -199,7 +199,7 @@ class ItemAgenda:
         return self._close_round(self._inner.cancel(assignment.state))
 
     def retry(self, assignment: Assignment, error: str, cause: Cause = Cause.ERROR) -> Assignment:
-        """Count a failure of the round itself, such as that of `on_elected`. Its progress is kept."""
+        """Count a failure of the round itself, such as an error in `on_elected`. Its progress is kept."""
         inner = self._inner.retry(assignment.state, error, cause)
         if self.note is None:
             return self._with_items(inner, lost=False)

@@ -297,7 +297,7 @@ def _slot_assignment(
     skipped += [SkippedWork(f"not rerunning iteration {given_up}, {why}") for given_up in turn.given_up]
     if turn.failed:
         failed = turn.failed
-        last_attempt = failed.attempts.number - 1  # `number` is that of the attempt which will not happen
+        last_attempt = failed.attempts.number - 1  # `number` counts the attempt that will not happen
         label = f"iteration {failed.number}"
         skipped.append(SkippedWork.crashed(label, {"slot": failed.number}, failed.attempts.error, last_attempt))
     if turn.skipped:

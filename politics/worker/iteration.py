@@ -124,7 +124,7 @@ class IterationRunner:
             self._executor.report_start(term)
             self._finish(lease, assignment, term, "", outcome)
         elif outcome.ending is not Ending.INTERRUPTED and self._agenda.unit == "slot":
-            # A tick becomes due by itself. A slot does not while its only worker keeps restarting, so report that now.
+            # A tick is due by the clock. A slot is never due while its only worker keeps restarting, so report it now.
             self.record(lease, self._agenda.retry(assignment, outcome.summary, Cause.EXIT))
 
     def _begin(self, lease: LeaseTerm, assignment: Assignment) -> None:

@@ -362,7 +362,7 @@ class RedisRegister(BatchRegister):
         return self._use(_Server.fingerprint)
 
     def loss_reason(self) -> str:
-        """Name a cause that will not pass by itself, if there is one."""
+        """Name the cause if it is permanent."""
         if self._server.observed[0].losses is None:
             return (
                 "Redis hides its statistics, or CONFIG RESETSTAT (before Redis 7, any CONFIG) has run since it "

@@ -52,7 +52,7 @@ class Row:
         scheduler: the `Scheduler` that the job belongs to, and `processes` are its discovered processes.
         stopped: whether the job's processes announce themselves, and none is left.
         announced: whether the row was built from mDNS announcements alone.
-        similar: a known name that resembles that of an unknown group.
+        similar: a known name that resembles an unknown group's name.
         runs: the run history, newest first, if it was read.
         lock_succeeded: the Unix time when a lock's last successful run started, according to its run history.
         required, abandoned_in, elsewhere, store_error, record_error: see `Evidence`.

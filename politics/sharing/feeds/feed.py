@@ -242,8 +242,8 @@ def feed(
             done. If `reduce` raises, the item is retried.
         progress: show a progress line if the feeder's stderr is a terminal.
         attempts: how many times to try an item that fails or crashes its process. It is then dead-lettered and the
-            feed continues; `politics feeds` lists and retries such items. It gets further attempts while other items
-            are waiting and none has succeeded since it first failed, because the cause may be an outage.
+            feed continues; `politics feeds` lists and retries such items. If other items are waiting and none has
+            succeeded since the first failure, the cause may be an outage, so the item gets further attempts.
         options: `store`, `servers`, `lease_ttl` and `on_event`; see `Options`.
 
     Raises:

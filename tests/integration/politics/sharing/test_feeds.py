@@ -135,7 +135,7 @@ def test_poison_item_is_dead_lettered_and_can_be_retried_from_the_cli(
 
 
 def test_poison_item_in_a_plain_loop_is_dead_lettered(options: Options) -> None:
-    """It is the last item. An earlier one is tried again until another item succeeds, which depends on the backoff."""
+    """The poison item is last. Otherwise its number of attempts would depend on when another item succeeds."""
     seen = []
 
     def loop() -> None:
