@@ -46,6 +46,18 @@ async def lead(**options):
 def serve(**options):
     politics.run_while_leading("job", log, print, **options)
 """
+COMMAND = """
+import os, signal, time
+
+def log(*_):
+    with open("log", "a") as file:
+        print(os.getpid(), file=file)
+
+%s
+signal.signal(signal.SIGUSR1, log)
+log()
+time.sleep(60)
+"""
 RUN = ["-m", "politics", "run", "--fast-failover", "--lease-ttl=600"]
 LOCK = ["-m", "politics", "lock", "--fast-failover", "--ttl=600", "job", "--"]
 OPTIONS = "lease_ttl=600, fast_failover=True"
@@ -99,9 +111,12 @@ def test_killed_leader_is_replaced(start, tmp_path, arguments):
 def test_lock_is_taken_only_once_the_command_is_dead(start, tmp_path, watchdog_fault):
     """A stopped watchdog keeps the lock for a command that has closed it. Otherwise the command itself does."""
     close = "os.closerange(3, 1000)" if watchdog_fault == signal.SIGSTOP else "pass"
-    script = f"import os, time; {close}; print(os.getpid(), file=open('log', 'a'), flush=True); time.sleep(60)"
-    holder = start(*LOCK, sys.executable, "-c", script)
+    holder = start(*LOCK, sys.executable, "-c", COMMAND % close)
     command = int(runs(tmp_path, 1)[0][0])
+    holder.send_signal(signal.SIGUSR1)  # forwarded only once the watchdog is armed
+    runs(tmp_path, 2)
+    holder.send_signal(signal.SIGSTOP)  # a running holder would kill the command on finding its watchdog dead
+    os.waitpid(holder.pid, os.WUNTRACED)
     children = Path(f"/proc/{holder.pid}/task/{holder.pid}/children").read_text().split()
     (watchdog,) = set(map(int, children)) - {command}
     os.kill(watchdog, watchdog_fault)
