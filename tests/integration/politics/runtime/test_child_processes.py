@@ -188,16 +188,17 @@ def test_job_can_terminate_its_suspended_child(backup, store):
 
 
 def test_child_that_an_abandoned_job_starts_later_is_suspended_until_it_returns(store, tmp_path):
-    abandoned, finish = threading.Event(), threading.Event()
+    started, abandoned, finish = threading.Event(), threading.Event(), threading.Event()
     children = []
 
     def job():
+        started.set()
         abandoned.wait(DEADLINE)
         children.append(subprocess.Popen(["sleep", "60"]))
         finish.wait(DEADLINE)
 
     with running_job("TokenWorker", job, tmp_path, grace=0.05, store=store.link()) as worker:
-        until(lambda: worker.is_leader)
+        assert started.wait(DEADLINE)
         worker.stop()
         abandoned.set()
         until(lambda: children and state_of(children[0].pid) == "suspended")
