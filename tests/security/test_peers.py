@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from discovery.beacon import new_name
+from election import LeasePolicy
 from politics import Peer, TokenWorker, run_history
 from politics.peers.directory import process_directory
 from politics.peers.peer import ANNOUNCEMENT_KIND, MAX_PEERS
@@ -19,6 +20,8 @@ pytestmark = pytest.mark.xdist_group("network")  # these tests flood mDNS, which
 
 PACKETS_PER_SECOND = 800
 """Send rate of forged packets."""
+SELDOM_POLLING = LeasePolicy(1.0, poll_every=0.5)
+"""By default, a lease this short is polled 20 times a second, which would use up the traffic that the tests allow."""
 
 
 def store_url(server: Memcached) -> str:
@@ -38,6 +41,7 @@ def worker(own_memcached: Memcached) -> Iterator[TokenWorker]:
             elected.set()
 
     worker = Worker(store=store_url(own_memcached))
+    worker._candidate.policy = SELDOM_POLLING
     worker.start(lambda term: None)
     assert elected.wait(DEADLINE)
     until(lambda: process_directory().mdns_peers.count(worker.group) == 1, "itself")  # or the flood could crowd it out
@@ -85,6 +89,7 @@ def test_peer_count_is_bounded(worker: TokenWorker) -> None:
 def test_forged_resignations_do_not_flood_the_store(worker: TokenWorker, own_memcached: Memcached) -> None:
     """Each could mean that the lease is free, so a standby polls, but at most 50 times a second."""
     standby = TokenWorker(group=worker.group, store=store_url(own_memcached), lease_ttl=1.0)
+    standby._candidate.policy = SELDOM_POLLING
     standby.start(lambda term: None)
     try:
         until(
