@@ -92,7 +92,9 @@ def test_lookup_and_calls_do_not_block_the_loop(make):
             lookup = asyncio.create_task(registry.alookup(URL, timeout=DEADLINE))
             await asyncio.to_thread(make().register, "Phone", phone)
             proxy = await lookup
-            with pytest.raises(CallTimeout):
+            with pytest.raises(ValueError, match="literal"):
+                await proxy.dial("x")
+            with pytest.raises(CallTimeout):  # on the open connection: 50 ms may be too short for a new one
                 await within(proxy, 0.05).ring()
             phone._ringing.clear()
             call = asyncio.create_task(proxy.ring())
@@ -100,8 +102,6 @@ def test_lookup_and_calls_do_not_block_the_loop(make):
             phone._answered.set()
             assert await call is True
             assert [name async for name in await proxy.contacts()] == ["Alice", "Bob"]
-            with pytest.raises(ValueError, match="literal"):
-                await proxy.dial("x")
             with pytest.raises(TypeError, match="await"):
                 bool(proxy.dial)
 
