@@ -49,10 +49,13 @@ class ThreadLimit(logging.Handler):
         if "peer discovery is unavailable" in record.getMessage():
             threading.stack_size(0)
             print(record.getMessage())
+            lifted.set()
 
+lifted = threading.Event()
 logging.basicConfig(level=logging.INFO, handlers=[ThreadLimit()])
 worker = TokenWorker(group="few", store="memory://", lease_ttl=1.0, iteration_length=0.1)
 worker.start(lambda term: None)
+until(lifted.is_set, "the failure")  # the listener needs a thread too
 with listening() as heard:
     until(lambda: [peer for peer in heard() if peer.pid == os.getpid()], "the worker")
 worker.stop()
