@@ -1,5 +1,6 @@
 """Logging for long-running commands: text or JSON lines, on streams that survive a closed pipe or a full disk."""
 
+import contextlib
 import datetime
 import enum
 import io
@@ -9,7 +10,7 @@ import os
 import re
 import select
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from election.runtime.loggers import LOGGER_PREFIXES
@@ -180,16 +181,14 @@ def _json_safe(value: object) -> object:
     return value
 
 
-def configure(level: LogLevel, *, as_json: bool) -> None:
-    """Log to stderr at `level` and above."""
+def configure(level: LogLevel, *, as_json: bool) -> logging.Handler:
+    """Log to stderr at `level` and above, and return the handler."""
     sys.stderr = _make_lossy(sys.stderr)
     handler = JournalHandler() if is_journal(sys.stderr) else logging.StreamHandler()
     handler.setFormatter(JSONFormatter() if as_json else LineFormatter())
-    number = logging.getLevelNamesMapping()[level.name]
-    logging.basicConfig(level=number, handlers=[handler])
+    logging.basicConfig(handlers=[handler])
     if handler in logging.getLogger().handlers:  # false if logging was already configured, e.g. by pytest
-        for name in LOGGER_PREFIXES:  # the application may change the root logger's level
-            logging.getLogger(name).setLevel(number)
+        _set_level(level)
 
     def on_error(error: OSError) -> None:
         # Bypass the loggers: the application may log to stdout, which is in the middle of a write.
@@ -198,6 +197,64 @@ def configure(level: LogLevel, *, as_json: bool) -> None:
         handler.handle(logging.makeLogRecord(fields))
 
     sys.stdout = _make_lossy(sys.stdout, on_error)
+    return handler
+
+
+def _set_level(level: LogLevel) -> None:
+    logging.root.setLevel(level.name)
+    for name in LOGGER_PREFIXES:  # the application may change the root logger's level
+        logging.getLogger(name).setLevel(level.name)
+
+
+@contextlib.contextmanager
+def application_logging(level: LogLevel | None, *, as_json: bool) -> Iterator[None]:
+    """Let the application that the block loads configure logging. If it does not, log to stderr.
+
+    Args:
+        level: overrides the application's level, unless it is None.
+        as_json: overrides the application's format on the console. Its log files keep theirs.
+    """
+    default = configure(level or LogLevel.INFO, as_json=as_json)
+    logging.root.removeHandler(default)  # `basicConfig` does nothing if the root logger has a handler
+    last_resort = logging.lastResort
+    logging.lastResort = default
+    try:
+        yield
+    finally:
+        logging.lastResort = last_resort
+        _complete_handlers(default, as_json=as_json)
+        if level:
+            _set_level(level)
+
+
+def _complete_handlers(default: logging.Handler, *, as_json: bool) -> None:
+    """Add `default` to the root logger, unless the application's own handlers take its place."""
+    handlers = [handler for handler in logging.root.handlers if not isinstance(handler, logging.NullHandler)]
+    consoles = [handler for handler in handlers if _is_console(handler)]
+    if not handlers or (as_json and not consoles):
+        logging.root.addHandler(default)
+    for handler in consoles:
+        if _is_python_default(handler):
+            logging.root.removeHandler(handler)
+            logging.root.addHandler(default)
+        elif as_json:
+            handler.setFormatter(JSONFormatter())
+
+
+def _is_console(handler: logging.Handler) -> bool:
+    return isinstance(handler, logging.StreamHandler) and handler.stream in (sys.stdout, sys.stderr)
+
+
+def _is_python_default(handler: logging.Handler) -> bool:
+    """Return whether this is the handler that a mere `logging.info(…)` installs, whose lines have no timestamp."""
+    return (
+        type(handler) is logging.StreamHandler
+        and handler.stream is sys.stderr
+        and type(handler.formatter) is logging.Formatter
+        and handler.formatter._fmt == logging.BASIC_FORMAT
+        and handler.level == logging.NOTSET
+        and not handler.filters
+    )
 
 
 def reenable_logging() -> None:

@@ -17,7 +17,7 @@ from politics._compat.subclasses import calls_super
 from politics.cli.common import ServersOption, StoreOption, join_servers, print_error
 from politics.cli.durations import DURATION, duration
 from politics.cli.importing import import_target
-from politics.cli.logs import LogLevel, configure
+from politics.cli.logs import LogLevel, application_logging
 from politics.cli.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
 from politics.cli.options import LogJsonOption
 from politics.monitoring.workers import Runnable, leases_of
@@ -41,7 +41,7 @@ Targets = Annotated[
     ),
 ]
 LogLevelOption = Annotated[
-    LogLevel,
+    LogLevel | None,
     typer.Option(
         help="The minimum level to log.", metavar="debug|info|warning|error", case_sensitive=False, show_default="info"
     ),
@@ -99,7 +99,7 @@ def run(
             show_default="from the class, or 60",
         ),
     ] = None,
-    log_level: LogLevelOption = LogLevel.INFO,
+    log_level: LogLevelOption = None,
     log_json: LogJsonOption = False,
     metrics_port: MetricsPortOption = None,
     metrics_host: MetricsHostOption = "127.0.0.1",
@@ -108,7 +108,7 @@ def run(
     """Run a worker or Scheduler.
 
     Start the same command on any number of hosts. With a TokenWorker, one process leads and the others stand by. With a
-    StaticQueueWorker or ShardWorker, they divide the work. Logs go to stderr.
+    StaticQueueWorker or ShardWorker, they divide the work. Logs go to stderr by default.
 
     SIGTERM or Ctrl-C starts a graceful shutdown: the worker asks the job to stop, waits for it and releases the lease.
     With --finish-on-stop, SIGTERM first gives the job --grace to finish. A second signal skips the wait.
@@ -122,7 +122,6 @@ def run(
 
     Example: politics run mailer.py:Mailer --servers localhost:11211
     """
-    configure(log_level, as_json=log_json)
     if settings.get("group") is not None and len(targets) > 1:
         raise typer.BadParameter("--group cannot be used with several targets. Set `group` in each class")
     schedules = settings["schedule"] or None
@@ -135,7 +134,8 @@ def run(
         **settings,
     }
     options = {name: value for name, value in settings_given.items() if value is not None}
-    workers = _make_all(targets, options)
+    with application_logging(log_level, as_json=log_json):
+        workers = _make_all(targets, options)
     with contextlib.nullcontext() if metrics_port is None else _serve(workers, metrics_host, metrics_port):
         match workers:
             case [GroupWorker() | ShardWorker() as worker] if calls_super(type(worker), "process"):

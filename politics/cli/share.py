@@ -12,7 +12,7 @@ import typer
 from politics.cli.common import ServersOption, StoreOption, join_servers
 from politics.cli.importing import import_application
 from politics.cli.leased_command import notifying_systemd
-from politics.cli.logs import LogLevel, configure
+from politics.cli.logs import application_logging
 from politics.cli.options import TtlOption
 from politics.cli.run import LogLevelOption, reporting_user_errors
 from politics.leading.shared import Shared
@@ -30,7 +30,7 @@ def share(
     store: StoreOption = None,
     servers: ServersOption = None,
     ttl: TtlOption = 10.0,
-    log_level: LogLevelOption = LogLevel.INFO,
+    log_level: LogLevelOption = None,
 ) -> None:
     """Share a Python object.
 
@@ -53,8 +53,7 @@ def share(
 
     Example: politics share tasks.py --servers localhost:11211
     """
-    configure(log_level, as_json=False)
-    with reporting_user_errors(file):
+    with application_logging(log_level, as_json=False), reporting_user_errors(file):
         module = import_application(file)
     found = {name: getattr(module, name, None) for name in ("server", "client")}
     server, client = (function if callable(function) else None for function in found.values())

@@ -15,7 +15,7 @@ import typer
 from politics.cli.durations import DURATION, duration
 from politics.cli.importing import import_target
 from politics.cli.jobs import require_extra
-from politics.cli.logs import LogLevel, configure
+from politics.cli.logs import LogLevel, application_logging
 from politics.cli.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
 from politics.cli.options import LogJsonOption
 from politics.cli.run import LogLevelOption, reporting_user_errors
@@ -65,7 +65,7 @@ def work(
             help="How long running jobs may take to finish after a signal.", metavar=DURATION, parser=duration()
         ),
     ] = 10.0,
-    log_level: LogLevelOption = LogLevel.INFO,
+    log_level: LogLevelOption = None,
     log_json: LogJsonOption = False,
     metrics_port: MetricsPortOption = None,
     metrics_host: MetricsHostOption = "127.0.0.1",
@@ -90,10 +90,10 @@ def work(
         raise typer.BadParameter("--processes cannot be combined with --concurrency: each process runs one job")
     if processes and not hasattr(os, "killpg"):
         raise typer.BadParameter("--processes needs Linux or macOS. On Windows, start this command several times")
-    configure(log_level, as_json=log_json)
     path = list(sys.path)  # before the application changes it
     names = [name for name in ",".join(queues).split(",") if name] if queues and any(queues) else None
-    jobs = load(target)
+    with application_logging(log_level, as_json=log_json):
+        jobs = load(target)
     try:
         worker = JobWorker(jobs, names, concurrency=concurrency or 10, grace=grace, alone=bool(processes))
     except BadJob as exc:
@@ -105,7 +105,7 @@ def work(
     healthy: Callable[[], bool] = lambda: worker.running  # noqa: E731
     with contextlib.ExitStack() as stack:
         if processes:
-            options = {"target": target, "queues": names, "level": log_level.value, "as_json": log_json, "path": path}
+            options = {"target": target, "queues": names, "level": log_level, "as_json": log_json, "path": path}
             children = stack.enter_context(
                 worker_processes(
                     jobs,
@@ -134,11 +134,21 @@ def load(target: str) -> Jobs:
 
 
 def work_alone(
-    target: str, queues: list[str] | None, grace: float, level: str, as_json: bool, result_fd: int | None, crew: str
+    target: str,
+    queues: list[str] | None,
+    grace: float,
+    level: str | None,
+    as_json: bool,
+    result_fd: int | None,
+    crew: str,
 ) -> None:
     """The entry point of a `--processes` child. See `work` and `work_as_child` for the arguments."""
-    configure(LogLevel(level), as_json=as_json)
-    work_as_child(lambda: load(target), queues, grace, result_fd, crew)
+
+    def load_with_logging() -> Jobs:
+        with application_logging(LogLevel(level) if level else None, as_json=as_json):
+            return load(target)
+
+    work_as_child(load_with_logging, queues, grace, result_fd, crew)
 
 
 def _new_metrics() -> JobMetrics:
