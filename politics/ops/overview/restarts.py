@@ -1,6 +1,5 @@
 """Tells a store that was just restarted or flushed from a different store. Members know the identity of neither."""
 
-import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -41,17 +40,29 @@ def restart_note(register: Register) -> str:
 
 def with_current_identity(peers: Sequence[Peer], register: Register, snapshot: PollCache) -> list[Peer]:
     """Correct the identity that our store's users announce, if the store has just got a new one."""
-    with contextlib.suppress(StoreUnavailable):  # the rows report it
-        differing = [peer for peer in peers if peer.store and peer.store != snapshot.identity(peer.group)]
-        groups_by_identity = {snapshot.identity(peer.group): peer.group for peer in differing}  # one for each server
-        new = {
-            identity
-            for identity, group in groups_by_identity.items()
-            if started_within(register.shard(group), STALE_IDENTITY_SECONDS)
-        }
-        outdated = _users_of(register, [peer for peer in differing if snapshot.identity(peer.group) in new])
-        return [replace(peer, store=snapshot.identity(peer.group)) if peer in outdated else peer for peer in peers]
-    return list(peers)
+    try:
+        outdated = _users_of(register, _unaware_of_restart(peers, register, snapshot))
+    except StoreUnavailable:  # the rows report it
+        return list(peers)
+    corrected = {peer: replace(peer, store=snapshot.identity(peer.group)) for peer in outdated}
+    return [corrected.get(peer, peer) for peer in peers]
+
+
+def _unaware_of_restart(peers: Sequence[Peer], register: Register, snapshot: PollCache) -> list[Peer]:
+    """Return the peers whose group is on a server that has just restarted, and that announce another identity."""
+    has_restarted: dict[str, bool] = {}  # by identity, so that each server is asked once
+    unaware = []
+    for peer in peers:
+        if not peer.store:
+            continue
+        identity = snapshot.identity(peer.group)
+        if peer.store == identity:
+            continue
+        if identity not in has_restarted:
+            has_restarted[identity] = started_within(register.shard(peer.group), STALE_IDENTITY_SECONDS)
+        if has_restarted[identity]:
+            unaware.append(peer)
+    return unaware
 
 
 def _users_of(register: Register, peers: Sequence[Peer]) -> set[Peer]:
