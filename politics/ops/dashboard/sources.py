@@ -111,7 +111,8 @@ def group_poller(
     def poll() -> float:
         found = rows.recent_runs.add_to(rows.poll())
         history.update(found, rows.now)
-        hints = [hint for hint in (members.error, rows.hint, "" if store_errors(found) else rows.error) if hint]
+        error = "" if store_errors(found) else rows.omissions.error  # an outage is listed as an incident
+        hints = [hint for hint in (members.error, rows.omissions.hint, error) if hint]
         parts.publish("store", {**history.to_json(rows.now), "where": where, "hints": hints}, time.time())
         return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / 4))
 

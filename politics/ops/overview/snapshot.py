@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from election import Register, StoreUnavailable
 from election.cell import decode_for_report
-from election.clock import SystemClock
+from election.clock import SystemClock, wall_ms
 from election.record import Record, check_name
 from election.register import Cell, FullRegister, with_default_methods
 
@@ -26,6 +26,8 @@ class PollCache:
 
     def __init__(self, register: Register) -> None:
         self._register = register
+        self.now = wall_ms() / 1000
+        """The Unix time before the first read. After thousands of reads, healthy leases would look expired."""
         self.cells: dict[str, Cell | None] = {}
         self._identities: dict[int, str] = {}
         self._errors: dict[int, str] = {}

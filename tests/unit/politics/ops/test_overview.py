@@ -15,9 +15,10 @@ from election import Candidate, Register, StoreUnavailable, open_register
 from election.cell import LeaseCell
 from election.record import Record, State
 from election.register import Swap
-from politics.ops.overview import groups
+from politics.ops.overview import listing
+from politics.ops.overview.all_groups import MAX_ROWS, SHOW_ALL_LIMIT
 from politics.ops.overview.control import CommandRejected, send_commands
-from politics.ops.overview.groups import MAX_ROWS, SHOW_ALL_LIMIT, GroupPoller
+from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.reading import read_row
 from politics.ops.overview.row import DAY, WEEK, ItemCounts, importance, is_old_lock
 from politics.ops.overview.write_times import WriteTimes
@@ -116,7 +117,7 @@ def test_hint_warns_that_unlisted_groups_may_be_missing(register: Register, monk
     def hint(*groups: str) -> str:
         rows = GroupPoller(register, "memory://", [*groups], lambda: peers("report"))
         rows.poll()
-        return rows.hint
+        return rows.omissions.hint
 
     assert "not shown" in hint()
     assert not hint("mailer")
@@ -132,7 +133,7 @@ def test_flood_of_announced_groups_does_not_hide_real_ones(register: Register) -
     found = rows.poll()
     assert len(found) == MAX_ROWS
     assert "mailer" in {row.group for row in found}
-    assert rows.error.startswith("1001 groups")
+    assert rows.omissions.error.startswith("1001 groups")
 
 
 def test_unreachable_store_is_queried_once_per_poll(register: Register, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -151,7 +152,7 @@ def test_unreachable_store_is_queried_once_per_poll(register: Register, monkeypa
 @pytest.fixture
 def full(monkeypatch: pytest.MonkeyPatch) -> Iterator[Register]:
     """A store with more old locks than `MAX_ROWS`, listed on every poll, in which `zebra` has a leader."""
-    monkeypatch.setattr(groups, "LISTING_BACKOFF_FACTOR", 0.0)
+    monkeypatch.setattr(listing, "BACKOFF_FACTOR", 0.0)
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, [f"order {number:04}" for number in range(MAX_ROWS + 1)])
         with Candidate(register, "zebra").campaign():
@@ -163,11 +164,11 @@ def shown(rows: GroupPoller) -> list[str]:
 
 
 def test_old_locks_are_only_counted_unless_requested(full: Register) -> None:
-    rows, begun = GroupPoller(full, "memory://", [], list), groups.clock.now()
+    rows, begun = GroupPoller(full, "memory://", [], list), listing.clock.now()
     assert shown(rows) == ["zebra"]
     assert rows.responded_at >= begun
-    assert rows.hint.startswith("1,001 unused")
-    assert not rows.error
+    assert rows.omissions.hint.startswith("1,001 unused")
+    assert not rows.omissions.error
     assert shown(GroupPoller(full, "memory://", ["order 0007"], list)) == ["order 0007"]
     assert shown(GroupPoller(full, "memory://", [], list, few=math.inf)) == sorted(full.names() or ())
 
@@ -219,7 +220,7 @@ def test_old_lock_shortcut_agrees_with_importance(state: State, note: dict[str, 
 
 
 def test_leader_changes_are_seen_between_listings(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(groups, "LISTING_BACKOFF_FACTOR", 1e9)
+    monkeypatch.setattr(listing, "BACKOFF_FACTOR", 1e9)
     rows = GroupPoller(full, "memory://", [], list)
     with Candidate(full, "ant").campaign():
         assert "ant" in shown(rows)
@@ -228,16 +229,16 @@ def test_leader_changes_are_seen_between_listings(full: Register, monkeypatch: p
 
 
 def test_nothing_is_omitted_when_there_are_few_groups(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(groups, "LISTING_BACKOFF_FACTOR", 0.0)
+    monkeypatch.setattr(listing, "BACKOFF_FACTOR", 0.0)
     names = [f"lock {number:03}" for number in range(SHOW_ALL_LIMIT + 1)]
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, names[1:])
         rows = GroupPoller(register, "memory://", [], list)
-        assert (shown(rows), rows.hint) == (names[1:], "")
+        assert (shown(rows), rows.omissions.hint) == (names[1:], "")
         leave_locks(register, names[:1])
         assert shown(rows) == []
         monkeypatch.setattr(register, "names", lambda: names[1:])
-        assert (shown(rows), rows.hint) == (names[1:], "")
+        assert (shown(rows), rows.omissions.hint) == (names[1:], "")
 
 
 def test_broken_groups_are_kept_when_rows_are_truncated(full: Register) -> None:
@@ -245,7 +246,7 @@ def test_broken_groups_are_kept_when_rows_are_truncated(full: Register) -> None:
     leave_locks(full, [f"held {number:04}" for number in range(MAX_ROWS)], held=DAY, ago=10.0)
     rows = GroupPoller(full, "memory://", [], list)
     assert shown(rows)[-2:] == ["zebra", "zoo"]
-    assert rows.error.startswith("1002 groups")
+    assert rows.omissions.error.startswith("1002 groups")
 
 
 LOCK: dict[str, Any] = {"members": (), "note": {}, "since": NOON - 60}

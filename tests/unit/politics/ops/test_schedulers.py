@@ -8,22 +8,28 @@ import pytest
 from discovery.board.cells import ROSTER, Roster, pulse_key
 from discovery.board.writer import BoardWriter
 from election import StoreUnavailable
+from election.clock import SystemClock
 from election.record import Record, State
 from election.register import Cell
 from election.stores.memory import MemoryRegister
 from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status, check_problems
 from politics.peers.peer import SchedulerPeer, parse
+from politics.worker.cron.job_list import JobListWriter
 from politics.worker.cron.state import INTERRUPTED, RAN, Tick
 
 DAY = 86400
 
 
-def write_job(store: MemoryRegister, name: str, owner: str, age: float = 60, **fields: Any) -> None:
+def write_job(
+    store: MemoryRegister, name: str, owner: str, age: float = 60, listed: bool = True, **fields: Any
+) -> None:
     """Record a daily job that ran `age` seconds ago, in a process announced as `owner`, if any."""
     at = round((time.time() - age) * 1000)
     tick = Tick(at, RAN, following=at + DAY * 1000, due=at + DAY * 1000, owner=len(owner), **fields)
     store.swap(name, Record(at, "a", 1, 1000, State.OPEN, "web1", 7, at, note=tick.note()).encode(), None)
+    if listed:
+        JobListWriter(store, name.rpartition("/")[0], {name}, SystemClock()).check_if_due()
 
 
 def announce(store: MemoryRegister, scheduler: str) -> BoardWriter:
@@ -58,6 +64,13 @@ def test_a_named_scheduler_stays_critical_but_its_removed_jobs_do_not() -> None:
     store = MemoryRegister()
     write_job(store, "shop/bill", "shop", age=30 * DAY)
     assert check(store) is Status.CRITICAL
+    announce(store, "shop")
+    assert check(store) is Status.OK
+
+
+def test_a_live_scheduler_is_found_without_a_job_list() -> None:
+    store = MemoryRegister()
+    write_job(store, "shop/bill", "shop", listed=False)
     announce(store, "shop")
     assert check(store) is Status.OK
 

@@ -1,0 +1,105 @@
+"""Selects the groups to read and to show when the user has named none."""
+
+import math
+from collections.abc import Set
+from dataclasses import dataclass
+
+from election import Register, StoreUnavailable
+from politics.ops.overview.listing import Listing
+from politics.ops.overview.row import Row, importance
+from politics.ops.overview.snapshot import PollCache
+
+REMEMBER_GROUP_SECONDS = 3600.0
+"""How long a known group is still polled after it is no longer announced or listed."""
+SHOW_ALL_LIMIT = 100
+"""Up to this many groups, all are shown. Beyond it, unused leases are only counted: every lock leaves a record, and
+thousands of them would bury the active groups."""
+MAX_ROWS = 1000
+"""The row limit. It also limits reads of unlisted groups, since anyone can announce names."""
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The groups that one poll should read.
+
+    Attributes:
+        excess: how many unlisted groups did not fit into `MAX_ROWS`.
+        can_list: whether this kind of store can list its groups.
+        store_error: why the listing failed, if it did.
+    """
+
+    groups: list[str]
+    excess: int
+    can_list: bool
+    store_error: str
+
+
+class AllGroups:
+    """The groups that the store lists, that have a discovered member, or that were seen recently.
+
+    Args:
+        register: The store.
+        few: If more groups than this are known, unused leases are hidden.
+    """
+
+    def __init__(self, register: Register, few: float) -> None:
+        self._register = register
+        self._few = few
+        self._listing = Listing(register, few)
+        self._seen_at: dict[str, float] = {}  # when each group last had a record
+        self._unused: set[str] = set()  # among the last rows
+
+    @property
+    def hidden_count(self) -> int:
+        """How many unused leases are hidden."""
+        return len(self._listing.hidden)
+
+    def choose(self, snapshot: PollCache, discovered: Set[str]) -> Choice:
+        """Return the groups to read: everything except leases that are known to be unused."""
+        can_list = True
+        store_error = ""
+        try:
+            can_list = self._listing.refresh(snapshot, discovered)
+            if not can_list and not discovered:
+                self._register.remembers(0.0)  # no other request would notice an unreachable store
+        except StoreUnavailable as exc:
+            store_error = str(exc)
+        unlisted = {*discovered, *self._seen_at} - self._listing.visible - self._listing.hidden
+        if len(self._listing.visible) + len(unlisted) + self.hidden_count <= self._few:
+            self._listing.show_all()
+        latest_first = sorted(unlisted, key=lambda group: (-self._seen_at.get(group, 0.0), group))
+        groups = sorted([*self._listing.visible, *latest_first[:MAX_ROWS]])
+        return Choice(groups, len(latest_first[MAX_ROWS:]), can_list, store_error)
+
+    def trim(self, rows: list[Row], snapshot: PollCache) -> tuple[list[Row], int]:
+        """Return the rows worth showing, sorted by name, and how many more did not fit into `MAX_ROWS`."""
+        rows = self._without_removed(rows)
+        excess = 0
+        if len(rows) + self.hidden_count > self._few:
+            unused = {row.group for row in rows if not importance(row)} & self._listing.visible
+            self._listing.hide(unused, snapshot)
+            ranked = sorted((row for row in rows if row.group not in unused), key=_rank)
+            rows = ranked[:MAX_ROWS]
+            excess = len(ranked) - len(rows)
+        self._remember(rows, snapshot.now)
+        return sorted(rows, key=lambda row: row.group), excess
+
+    def _without_removed(self, rows: list[Row]) -> list[Row]:
+        """Leave out the old locks that `politics forget` has removed, and the groups that it has retired."""
+        gone = {row.group for row in rows if row.is_unknown and not row.members} & self._unused
+        gone |= {row.group for row in rows if row.lease.retired and not row.members}
+        self._seen_at = {group: seen for group, seen in self._seen_at.items() if group not in gone}
+        return [row for row in rows if row.group not in gone]
+
+    def _remember(self, rows: list[Row], now: float) -> None:
+        """Remember groups that have a record: some stores cannot list them, and dead members announce nothing."""
+        unreachable = {row.group for row in rows if row.store_error}
+        self._unused = {row.group for row in rows if not importance(row)} | (self._unused & unreachable)
+        for row in rows:
+            if not row.is_unknown and (not row.store_error or row.group in self._seen_at):
+                self._seen_at[row.group] = now
+        self._seen_at = {group: seen for group, seen in self._seen_at.items() if now - seen < REMEMBER_GROUP_SECONDS}
+
+
+def _rank(row: Row) -> tuple[int, float]:
+    return -importance(row), row.renewed if row.has_record else math.inf
