@@ -1,19 +1,23 @@
-"""Durations: `90`, `90s`, `5m`, `12h` or `1d` in options, the environment and Python. Python adds `timedelta`."""
+"""Durations: `90`, `90s`, `5m`, `1h30m` or `1d` in options, the environment and Python. Python adds `timedelta`."""
 
 import math
+import re
 import sys
 from datetime import timedelta
 from numbers import Real
 from typing import TypeAlias, overload
 
 from election.errors import BadPolicy
-from election.validation import ErrorType
+from election.validation import ErrorType, check_length
 
 Duration: TypeAlias = float | timedelta | str
 """A number of seconds, a `timedelta`, or text such as `"300"` or `"5m"`."""
 
 SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 YEAR_SECONDS = 366 * SECONDS_PER_UNIT["d"]
+
+_COMPOUND = re.compile(r"(?:(?P<d>[\d.]+)d *)?(?:(?P<h>[\d.]+)h *)?(?:(?P<m>[\d.]+)m *)?(?:(?P<s>[\d.]+)s)?")
+"""Each unit at most once, and the largest first."""
 
 
 @overload
@@ -98,21 +102,30 @@ def total_seconds(value: Duration | None, setting: str = "the value", *, error: 
 
 
 def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> float:
-    """Parse `90`, `90s`, `1.5m`, `12h` or `1d` into seconds. The caller checks the range, e.g. with `to_seconds`.
+    """Parse `90`, `90s`, `1.5m`, `1h30m` or `1d` into seconds. The caller checks the range, e.g. with `to_seconds`.
 
     Raises:
         BadPolicy: `text` is not a duration. `error` selects another exception class.
     """
-    number, unit = text.strip(), "s"
-    if number[-1:] in SECONDS_PER_UNIT:
-        number, unit = number[:-1], number[-1]
+    check_length(text, setting, error=error)
     try:
-        seconds = float(number) * SECONDS_PER_UNIT[unit]
+        seconds = _parse_seconds(text.strip())
     except ValueError:
         seconds = math.nan
-    if math.isnan(seconds) or not number.isascii() or number[-1].isspace():
-        raise error(f"{setting} must be a duration such as 90, 90s, 5m, 12h or 1d, not {text!r}")
+    if math.isnan(seconds):
+        raise error(f"{setting} must be a duration such as 90, 90s, 5m, 1h30m or 1d, not {text!r}")
     return seconds
+
+
+def _parse_seconds(text: str) -> float:
+    """Raises ValueError. Only a duration with one number can have a sign or an exponent, or be `inf`."""
+    if not text or not text.isascii():
+        raise ValueError(text)
+    if compound := _COMPOUND.fullmatch(text):
+        return sum(float(number) * SECONDS_PER_UNIT[unit] for unit, number in compound.groupdict("0").items())
+    if single := re.fullmatch(r"(\S+)([smhd])", text):
+        return float(single[1]) * SECONDS_PER_UNIT[single[2]]
+    return float(text)
 
 
 def format_duration(seconds: float) -> str:

@@ -1,4 +1,4 @@
-"""Range checks for numeric settings. For durations, use `election.durations.to_seconds`."""
+"""Range and length checks for settings. For durations, use `election.durations.to_seconds`."""
 
 import math
 from collections.abc import Callable
@@ -7,6 +7,9 @@ from typing import TypeAlias, TypeGuard
 from election.errors import BadPolicy
 
 ErrorType: TypeAlias = Callable[[str], Exception]
+
+MAX_SETTING_LENGTH = 16_384
+"""In characters. It leaves room for a cloud provider's access token as the password in a URL."""
 
 
 def is_number(value: object) -> TypeGuard[float]:
@@ -38,3 +41,11 @@ def check_number(
         return
     bounds = f"of at least {minimum}" if maximum == math.inf else f"from {minimum} to {maximum}"
     raise error(f"{setting} must be {'an integer' if integer else 'a number'} {bounds}, not {value!r}")
+
+
+def check_length(value: object, setting: str, *, error: ErrorType = BadPolicy) -> None:
+    """Reject oversized text, before it is parsed or quoted. A list counts as a whole, and other types pass."""
+    items = value if isinstance(value, list | tuple) else [value]
+    length = sum(len(item) for item in items if isinstance(item, str | bytes))
+    if length > MAX_SETTING_LENGTH:
+        raise error(f"{setting} is too long: it has {length:,} characters, and the limit is {MAX_SETTING_LENGTH:,}")

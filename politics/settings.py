@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from election import BadPolicy, Register
 from election.durations import parse_duration
+from election.environment import read_variable
 from election.runtime.lazy_imports import lazy_getattr
 from election.stores import address_of
 from election.stores.default_store import choose_store, default_store, explain_default_store, find_store, open_store
@@ -37,7 +38,7 @@ def heartbeat() -> float:
     Raises:
         BadPolicy: the value is not a duration between 0.1 and 60 seconds.
     """
-    text = os.environ.get("POLITICS_HEARTBEAT", "") or str(HEARTBEAT)
+    text = read_variable("POLITICS_HEARTBEAT") or str(HEARTBEAT)
     seconds = parse_duration(text, "$POLITICS_HEARTBEAT")
     if not 0.1 <= seconds <= 60:
         raise BadPolicy(f"$POLITICS_HEARTBEAT must be between 0.1 and 60 seconds, not {text!r}")

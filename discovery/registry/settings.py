@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from discovery.errors import BadURL
 from discovery.registry.offer import Offer, Service
 from discovery.registry.url import check_metadata, check_name
+from election.environment import warn_about_literal_secret
 from election.variables import OBVIOUS_VARIABLE
 
 log = logging.getLogger("discovery")
@@ -70,4 +71,6 @@ def signing_secret(secret: str | bytes | None) -> bytes:
             log.warning("$POLITICS_SECRET is set but empty, so announcements are neither signed nor verified")
         elif secret and OBVIOUS_VARIABLE.fullmatch(secret):
             log.warning("$POLITICS_SECRET looks like an unexpanded variable, and is used literally")
+    if isinstance(secret, str) and secret == os.environ.get("POLITICS_SECRET"):  # the commands pass it as an argument
+        warn_about_literal_secret("POLITICS_SECRET", secret)
     return secret.encode(errors="surrogateescape") if isinstance(secret, str) else secret or b""

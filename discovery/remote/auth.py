@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from discovery.errors import BadSharedKey
+from election.environment import read_variable, warn_about_literal_secret
 from election.variables import OBVIOUS_VARIABLE
 
 MIN_KEY_BYTES = 16
@@ -77,13 +78,14 @@ def configured_key(setting: KeySetting) -> SharedKey | None:
     """
     if setting is not None:
         return setting if isinstance(setting, SharedKey) else None if setting in ("", b"") else SharedKey(setting)
-    key, mode = os.environ.get("POLITICS_SHARED_KEY"), os.environ.get("POLITICS_SHARED_KEY_MODE", "required")
-    listed = re.split("[,\n]", os.environ.get("POLITICS_SHARED_KEY_FALLBACKS", ""))
-    fallbacks = [entry.strip() for entry in listed if entry.strip()]
+    key = os.environ.get("POLITICS_SHARED_KEY")
+    mode = read_variable("POLITICS_SHARED_KEY_MODE", "required")
+    fallbacks = _configured_fallbacks()
     if key is None:
         if fallbacks:
             raise BadSharedKey("$POLITICS_SHARED_KEY_FALLBACKS is set without $POLITICS_SHARED_KEY. Set both or none")
         return None
+    warn_about_literal_secret("POLITICS_SHARED_KEY", key)
     if not key.strip() or OBVIOUS_VARIABLE.fullmatch(key.strip()):
         raise BadSharedKey("$POLITICS_SHARED_KEY is empty or an unexpanded variable. Set it to the key, or unset it")
     if any(map(OBVIOUS_VARIABLE.fullmatch, fallbacks)):
@@ -91,6 +93,17 @@ def configured_key(setting: KeySetting) -> SharedKey | None:
     if mode not in ("required", "optional"):
         raise BadSharedKey(f"$POLITICS_SHARED_KEY_MODE must be required or optional, not {mode!r}")
     return SharedKey(key, required=mode == "required", fallbacks=fallbacks)
+
+
+def _configured_fallbacks() -> list[str]:
+    name = "POLITICS_SHARED_KEY_FALLBACKS"
+    if not read_variable(name):
+        return []
+    listed = os.environ[name].strip()
+    fallbacks = [entry.strip() for entry in re.split("[,\n]", listed) if entry.strip()]
+    for text in (listed, *fallbacks):
+        warn_about_literal_secret(name, text)
+    return fallbacks
 
 
 def _encode(key: str | bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""The parser of all duration options: `90`, `90s`, `5m`, `12h` or `1d`."""
+"""The parser of all duration options: `90`, `90s`, `5m`, `1h30m` or `1d`."""
 
 import math
 from collections.abc import Callable

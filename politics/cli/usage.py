@@ -232,7 +232,7 @@ def write_options(params: list[Any], formatter: Any) -> None:
             write_list(title, rows, formatter)
     if any(param.metavar == "DURATION" for param in params):
         formatter.write_paragraph()
-        formatter.write_text("A DURATION is 90, 90s, 5m, 12h or 1d. A bare number means seconds.")
+        formatter.write_text("A DURATION is 90, 90s, 5m, 1h30m or 1d. A bare number means seconds.")
 
 
 def write_list(title: str, rows: list[tuple[str, str]], formatter: Any) -> None:

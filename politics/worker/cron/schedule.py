@@ -17,6 +17,7 @@ from cronsim import CronSim, CronSimError
 
 from election.durations import Duration, total_seconds
 from election.errors import BadPolicy
+from election.validation import check_length
 from politics.worker.cron.pitfalls import find_pitfalls, find_zone_pitfalls
 
 Zone: TypeAlias = str | tzinfo
@@ -91,6 +92,7 @@ class Cron:
     at_start = False
 
     def __init__(self, expression: str, timezone: Zone = "UTC") -> None:
+        check_length(expression, "schedule")
         timezone = zone_name(timezone)
         self.zone: tzinfo = find_zone(timezone)
         self._fields = NICKNAMES.get(expression.strip().lower(), expression) if isinstance(expression, str) else ""
@@ -132,6 +134,7 @@ class CronList:
     """
 
     def __init__(self, expressions: Sequence[str], timezone: Zone = "UTC") -> None:
+        check_length(expressions, "schedule")
         for expression in expressions:
             if not isinstance(expression, str):
                 raise BadPolicy(f"schedule contains {expression!r}. Use only cron expressions, such as '0 3 * * *'")
@@ -221,6 +224,7 @@ def find_zone(name: str) -> tzinfo:
     Raises:
         BadPolicy: the zone is unknown. The message suggests a similar name if there is one.
     """
+    check_length(name, "timezone")
     try:
         return UTC if name == "UTC" else zoneinfo.ZoneInfo(name)
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, TypeError, OSError) as exc:
@@ -244,7 +248,7 @@ def _suggest_zone(name: str, known: set[str]) -> str | None:
     def similarity(one: str, other: str) -> float:
         return difflib.SequenceMatcher(None, one, other).ratio()
 
-    if re.search(r"\d", name):
+    if re.search(r"\d", name) or len(name) > 2 * max(map(len, known)):
         return None
     typed = name.strip().casefold().replace(" ", "_").split("/")
     scores = {}

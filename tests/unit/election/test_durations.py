@@ -22,7 +22,16 @@ def test_parse(text, seconds):
     assert parse_duration(text, "--wait") == seconds
 
 
-@pytest.mark.parametrize("text", ["", "s", "5ms", "5M", "1h30m", "nan", "soon"])
+@pytest.mark.parametrize(
+    ("text", "seconds"), [("1h30m", 5400), ("1h 30m", 5400), ("1d2h3m4.5s", 93_784.5), ("1h0m0s", 3600), ("2m90s", 210)]
+)
+def test_compound_duration_is_the_sum_of_its_parts(text: str, seconds: float) -> None:
+    assert to_seconds(text, "time_limit") == seconds
+
+
+@pytest.mark.parametrize(
+    "text", ["", "s", "5ms", "5M", "5 m", "1h30", "30m1h", "1h1h", "1h-30m", "-1h30m", "1h.m", "nan", "soon"]
+)
 def test_parse_error_names_the_setting(text):
     with pytest.raises(BadPolicy, match="--wait"):
         parse_duration(text, "--wait")

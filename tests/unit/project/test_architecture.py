@@ -86,6 +86,7 @@ CROSS_PACKAGE = {
         "election/clock.py",
         "election/durations.py",
         "election/validation.py",
+        "election/environment.py",
         "election/variables.py",
         "election/errors.py",
         "election/record.py",
