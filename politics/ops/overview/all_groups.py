@@ -19,7 +19,7 @@ MAX_ROWS = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
+class GroupChoice:
     """The groups that one poll should read.
 
     Attributes:
@@ -54,7 +54,7 @@ class AllGroups:
         """How many unused leases are hidden."""
         return len(self._listing.hidden)
 
-    def choose(self, snapshot: PollCache, discovered: Set[str]) -> Choice:
+    def choose(self, snapshot: PollCache, discovered: Set[str]) -> GroupChoice:
         """Return the groups to read: everything except leases that are known to be unused."""
         can_list = True
         store_error = ""
@@ -69,7 +69,7 @@ class AllGroups:
             self._listing.show_all()
         latest_first = sorted(unlisted, key=lambda group: (-self._seen_at.get(group, 0.0), group))
         groups = sorted([*self._listing.visible, *latest_first[:MAX_ROWS]])
-        return Choice(groups, len(latest_first[MAX_ROWS:]), can_list, store_error)
+        return GroupChoice(groups, len(latest_first[MAX_ROWS:]), can_list, store_error)
 
     def trim(self, rows: list[Row], snapshot: PollCache) -> tuple[list[Row], int]:
         """Return the rows worth showing, sorted by name, and how many more did not fit into `MAX_ROWS`."""
