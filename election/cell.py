@@ -98,9 +98,12 @@ class LeaseCell:
             state: the state of the lease.
             ttl: the length of the lease in seconds.
             note: the holder's metadata.
-            before: the record whose orders and unknown fields are preserved, if any.
+            before: the record whose orders, unknown fields and recent takeover are preserved, if any.
             over: the version to be replaced, or None for an empty cell. It determines the store generation.
         """
+        takeover = None
+        if before and before.takeover and before.takeover.is_recent(wall_ms()):
+            takeover = before.takeover
         return Record(
             fence=fence,
             holder=self.id,
@@ -115,6 +118,7 @@ class LeaseCell:
             orders=before.orders if before else {},
             unknown=before.unknown if before else {},
             store=self.generation(over),
+            takeover=takeover,
         )
 
     def generation(self, version: Any) -> str:

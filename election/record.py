@@ -23,7 +23,7 @@ import math
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from election.errors import BadPolicy, BadRecord
 
@@ -45,6 +45,8 @@ PAUSED = "paused"
 """The order that `politics pause` writes. Candidates restore it if the store loses the record."""
 RETIRED = "retired"
 """The order that `politics forget` writes for a removed job. Its value is the job's last fencing token."""
+TAKEOVER_SHOWN_SECONDS = 3600
+"""How long a takeover is reported. The first election or release after that drops it from the record."""
 
 
 class State(enum.StrEnum):
@@ -59,6 +61,18 @@ class State(enum.StrEnum):
 
 
 MAX_STATE_LENGTH = max(map(len, State))
+
+
+class Takeover(NamedTuple):
+    """An election that replaced a holder who had not released the lease. Both are named as `host:pid`."""
+
+    predecessor: str
+    successor: str
+    at_ms: int
+
+    def is_recent(self, now_ms: float) -> bool:
+        """Return whether it is still worth reporting at this Unix time."""
+        return now_ms - self.at_ms < TAKEOVER_SHOWN_SECONDS * 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +110,8 @@ class Record:
     """Whether the record was restored from another store generation. Set by `found_in` and never stored."""
     was_open: bool = field(default=False, compare=False)
     """Whether this foreign record was open in the generation that it names. Set by `found_in` and never stored."""
+    takeover: Takeover | None = field(default=None, compare=False)
+    """The last takeover, which is informational. Each holder preserves it as long as it is recent and fits."""
 
     def found_in(self, generation: str) -> Record:
         """Return this record if it belongs to the store's current `generation`, otherwise a vacant copy.
@@ -152,11 +168,12 @@ class Record:
             fixed += ',"forgotten":true'
         if self.store:
             fixed += f',"store":{_ENCODE(self.store)}'
-        # Prefixes, in order of preference: all fields, without unknown fields, and without orders too. Add new fields
-        # to the first only, so that every note that fits today still fits.
+        # Prefixes, in order of preference: the takeover is dropped first, then unknown fields, and then orders. Add new
+        # fields to the first only, so that every note that fits today still fits.
         ordered = f'{fixed},"orders":{_encode(self.orders, "An order")}' if self.orders else fixed
         unknown = f",{_encode(self.unknown, 'An unknown field')[1:-1]}" if self.unknown else ""
-        prefixes = dict.fromkeys((ordered + unknown, ordered, fixed))
+        takeover = f',"takeover":{_ENCODE(self.takeover)}' if self.takeover else ""
+        prefixes = dict.fromkeys((ordered + unknown + takeover, ordered + unknown, ordered, fixed))
         # `asked` is always written and `true` is shorter than `false`, so a request to resign always fits.
         asked = "true" if self.asked else "false"
         # If a record fits in one state, it must fit in every other.
@@ -175,6 +192,14 @@ class Record:
             raise BadPolicy(f"The record would be {size} bytes, but the limit is {MAX_RECORD_BYTES}. Shorten the note")
 
         return rewrite
+
+
+def with_takeover(record: Record, before: Record | None) -> Record:
+    """Return a new holder's `record`, with a `Takeover` if another candidate still held the record `before` it."""
+    if before is None or before.state is not State.HELD or before.holder == record.holder:
+        return record
+    takeover = Takeover(f"{before.host}:{before.pid}", f"{record.host}:{record.pid}", record.at_ms)
+    return replace(record, takeover=takeover)
 
 
 def merge_orders(record: Record, found: Record) -> Record:
@@ -304,7 +329,16 @@ def decode(name: str, data: bytes) -> Record:
     if not host.isprintable():
         host = "".join(char if char.isprintable() else "\ufffd" for char in host)
     known["host"] = host
+    known["takeover"] = _read_takeover(fields.pop("takeover", None))
     return Record(**{**known, "state": _STATES[known["state"]]}, unknown=fields)
+
+
+def _read_takeover(value: object) -> Takeover | None:
+    match value:
+        case [str(predecessor), str(successor), int(at_ms)]:
+            if (predecessor + successor).isprintable() and 0 <= at_ms <= MAX_NUMBER:
+                return Takeover(predecessor, successor, at_ms)
+    return None
 
 
 def fence_overflow_error(name: str) -> BadRecord:
