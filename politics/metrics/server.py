@@ -73,10 +73,9 @@ class MetricsServer(socketserver.ThreadingMixIn, HTTPServer):
 
     def _evict_oldest(self, keep: int) -> None:
         with self._lock:
-            old, self._connections = (
-                self._connections[: len(self._connections) - keep],
-                self._connections[-keep:] if keep else [],
-            )
+            excess = max(0, len(self._connections) - keep)
+            old = self._connections[:excess]
+            del self._connections[:excess]
         for request in old:
             with contextlib.suppress(OSError):
                 request.shutdown(socket.SHUT_RDWR)  # the connection's thread then closes it

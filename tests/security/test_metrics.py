@@ -117,3 +117,12 @@ def test_metrics_port_binds_only_the_given_address(port: int) -> None:
         pass
     with serve([Metrics("mailer")], "0.0.0.0", 0, lambda: True) as everywhere:
         socket.create_connection(("127.0.0.2", everywhere), timeout=SOON).close()
+
+
+def test_connections_up_to_the_limit_all_get_a_response(port: int) -> None:
+    with contextlib.ExitStack() as stack:
+        address = ("127.0.0.1", port)
+        clients = [stack.enter_context(socket.create_connection(address, SOON)) for _ in range(MAX_CONNECTIONS)]
+        for client in reversed(clients):  # once the newest has its response, all have been accepted
+            client.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")
+            assert b" 200 " in client.recv(100)
