@@ -7,18 +7,20 @@ import logging
 import math
 import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 from discovery.beacon import Announcement, Beacon
 from discovery.board import Notices
 from election import Candidate, LeasePolicy, LeaseTerm, Register, StoreUnavailable
 from election.clock import SystemClock
+from election.observation import Observation
 from election.runtime.greenlets import real_threads
 from election.runtime.loggers import warn_once
 from election.stores import address_of, public_url
 from election.stores.prefix import prefix_of
 from politics.peers.directory import PeerDirectory, is_shared, process_directory
+from politics.peers.obstacles import ObstacleTracker
 from politics.peers.peer import (
     ANNOUNCEMENT_KIND,
     DISCOVERY_SECONDS,
@@ -28,6 +30,7 @@ from politics.peers.peer import (
     disagreements,
     display_name,
     normalize_hostname,
+    obstacles_of,
     polls_suffice,
     safe_url,
 )
@@ -89,9 +92,16 @@ class Membership:
         self.announced: tuple[int, Peer] | None = None
         self.splits = SplitDetector(SPLIT_CONFIRM_HEARTBEATS * heartbeat())
         self._joined: PeerDirectory | None = None
+        self._observe: Callable[[], Mapping[str, Observation | None]] = dict
+        self._obstacles = ObstacleTracker()
 
-    def join(self) -> None:
-        """Announce this worker until `leave`. Call this once."""
+    def join(self, observe: Callable[[], Mapping[str, Observation | None]] = dict) -> None:
+        """Announce this worker until `leave`. Call this once.
+
+        Args:
+            observe: returns what the worker knows about each of its leases. It is called on other threads.
+        """
+        self._observe = observe
         self._joined = process_directory()
         self._joined.add(self)
 
@@ -236,12 +246,17 @@ class Membership:
             self.beacon = beacon
             self.announcement = beacon.announce(ANNOUNCEMENT_KIND, peer.properties(), subject=self.group)
             self.settled_at = now() + DISCOVERY_SECONDS  # poll then, in case the leader resigns before we discover it
-        elif (term_changes, peer) != self.announced:
+        elif not self._is_announced(term_changes, peer):
             if not peer.leads and self.should_delay_resignation():
                 return self.announcement
             self.announcement.update(peer.properties())
         self.announced, self.resignation_at = (term_changes, peer), math.inf
         return self.announcement
+
+    def _is_announced(self, term_changes: int, peer: Peer) -> bool:
+        if self.announced is None or self.announced != (term_changes, peer):
+            return False
+        return obstacles_of(peer) == obstacles_of(self.announced[1])  # equal peers may differ in these
 
     def as_peer(self) -> Peer:
         """Return this worker's current state as its peers should see it."""
@@ -251,7 +266,7 @@ class Membership:
         peer = self._peer_type(
             self.group, self.candidate.id, host, os.getpid(), self.identity, fence, self.store_url, self.prefix
         )
-        return replace(peer, timing=self.timing)
+        return replace(peer, timing=self.timing, _obstacles=self._obstacles.check(self._observe(), now()))
 
     def store_notices(self) -> Notices:
         """Return this worker's announcement for the store. Called on the board's thread, even without multicast.
@@ -261,7 +276,9 @@ class Membership:
         if self.is_identity_due():
             self.identity, self.checked_at = self.fetch_identity(), now()
         self.compare_with_store_peers()
-        peer = replace(self.as_peer(), fence=None, store_url="")
+        peer = self.as_peer()
+        obstacles = obstacles_of(peer)._replace(store_down=False)  # if this gets written, the store is back
+        peer = replace(peer, fence=None, store_url="", _obstacles=obstacles)
         return {peer.id: peer.properties()}
 
     def compare_with_store_peers(self) -> None:

@@ -9,6 +9,7 @@ from typing import Literal
 
 from election.errors import BadPolicy
 from election.record import check_name
+from politics.peers.obstacles import Obstacles, parse_obstacles
 from politics.peers.timing import Timing, parse_timing
 
 ANNOUNCEMENT_KIND = "peer"
@@ -58,6 +59,7 @@ class Peer:
     store_url: str = ""
     prefix: str = ""
     timing: Timing = field(default=Timing(), repr=False, compare=False)
+    _obstacles: Obstacles = field(default=Obstacles(), repr=False, compare=False)
 
     @property
     def scope(self) -> str:
@@ -76,6 +78,7 @@ class Peer:
         fields |= {"id": self.id, "host": self.host, "pid": str(self.pid), "store": self.store}
         fields |= {"url": self.store_url} if self.store_url else {}
         fields |= self.timing.properties()
+        fields |= self._obstacles.properties()
         return fields | ({} if self.fence is None else {"fence": str(self.fence)})
 
 
@@ -88,6 +91,11 @@ class SchedulerPeer(Peer):
         """Return the properties of its announcement. They name no group, so readers never mistake it for a worker."""
         fields = {key: value for key, value in super().properties().items() if key not in ("group", "scope")}
         return {"scheduler": self.scope} | fields
+
+
+def obstacles_of(peer: Peer) -> Obstacles:
+    """Return what keeps a peer from leading, according to its announcement."""
+    return peer._obstacles
 
 
 def display_name(peer: Peer) -> str:
@@ -123,8 +131,10 @@ def parse(properties: Mapping[str, str]) -> Peer | None:
         return None
     fence = int(parts["fence"]) if parts["fence"] else None
     url = safe_url(properties.get("url", ""))
+    pid = int(parts["pid"])
     timing = parse_timing(properties)
-    return kind(group, parts["id"], parts["host"], int(parts["pid"]), parts["store"], fence, url, prefix, timing)
+    obstacles = parse_obstacles(properties)
+    return kind(group, parts["id"], parts["host"], pid, parts["store"], fence, url, prefix, timing, obstacles)
 
 
 def safe_url(url: str) -> str:

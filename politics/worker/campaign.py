@@ -1,13 +1,14 @@
 """`TokenRun`: plans the first iteration, runs the iterations that are due while it leads, and releases the lease."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from election import Candidate, LeasePolicy, LeaseTerm
 from election.clock import Clock
 from election.durations import Duration, to_seconds
 from election.events import OnEvent
+from election.observation import Observation
 from election.record import Record, State
 from election.retries import LogThrottle
 from election.rules import View, is_own_takeover
@@ -23,6 +24,7 @@ from politics.worker.executor import Work, WorkExecutor
 from politics.worker.history.recorder import RunRecorder
 from politics.worker.history.writer import HistoryWriter
 from politics.worker.iteration import IterationRunner
+from politics.worker.pause_log import PauseLog
 from politics.worker.preference import Preference
 from politics.worker.slots import Rivals
 from politics.worker.term import Term
@@ -57,7 +59,7 @@ class Worker(Protocol):
 class Announcer(Protocol):
     """Advertises this worker and discovers its peers. No method blocks or raises."""
 
-    def join(self) -> None: ...
+    def join(self, observe: Callable[[], Mapping[str, Observation | None]] = ...) -> None: ...
 
     def leave(self) -> None: ...
 
@@ -115,6 +117,7 @@ class TokenRun(LeaseRun):
         self._rivals = Rivals(candidate.id)
         self._settings = settings
         self._term_log = TermLog(worker.group, candidate.id, agenda)
+        self._pause_log = PauseLog(worker.group)
         self._eligible_errors = LogThrottle(log, clock)
         self._iteration_length = to_seconds(worker.iteration_length, "iteration_length")
         self._health = Health()
@@ -136,7 +139,7 @@ class TokenRun(LeaseRun):
     def _main(self) -> None:
         log.info("%s: waiting to be elected; %s", self.group, self._settings)
         if self.announcer:
-            self.announcer.join()
+            self.announcer.join(lambda: {self.group: self.observation(self.group)})
         self._campaign()
 
     def _plan(self, view: View) -> Note | None:
@@ -145,6 +148,7 @@ class TokenRun(LeaseRun):
         self._recorder.observe(view, self._me)
         self._rivals.observe(view.record)
         self._term_log.observe(view.record)
+        self._pause_log.observe(view.record)
         eligible = not self._stop.is_set() and self._is_eligible()
         self._preference.observe(view.record, eligible=eligible)
         if not eligible:
@@ -219,7 +223,7 @@ class TokenRun(LeaseRun):
             failures = self._health.failures
             if failures > earlier_failures and should_yield(failures, rivals=self._rivals.seen or self._has_peers()):
                 return True
-            is_leading = self._runner.wait_for_next(lease, unless=self._preference.is_outbid)
+            is_leading = self._runner.wait_for_next(lease, unless=self._check_orders)
             if not (is_leading and self._stays_leader(lease)):
                 break
             assignment = self._runner.next(lease)
@@ -227,6 +231,7 @@ class TokenRun(LeaseRun):
 
     def _run_iteration(self, lease: LeaseTerm, assignment: Assignment) -> bool:
         """Serve one assignment. Return False if leadership ended first, or it is left to the next leader."""
+        self._pause_log.report(lease.orders)
         with self._supervisor.finishing(lease), self._recorder.recording(assignment):
             result = self._runner.serve(lease, assignment, self._health.hook_error)
         if result.fatal:
@@ -236,6 +241,11 @@ class TokenRun(LeaseRun):
             self._health = self._health.after_run(done=result.done, failed=failed_here)
             self._preference.count_run(self._health.penalty)
         return result.settled
+
+    def _check_orders(self, lease: LeaseTerm) -> bool:
+        """Between iterations, log a pause or a resume. Return whether a preferred worker wants the lease."""
+        self._pause_log.report(lease.orders)
+        return self._preference.is_outbid(lease)
 
     def _end(self) -> None:
         if self.announcer:
