@@ -37,7 +37,6 @@ from tests.released.running import PROGRAMS, Stage
 from tests.support.processes import ROOT
 
 SNAPSHOT = Path(__file__).with_name("public.json")
-MODULES = Path(__file__).with_name("modules.json")
 PARTS = ("names", "commands", "addresses", "installation", *PROGRAMS)
 PACKAGES = ("politics", "election", "discovery")
 STORE_URLS = """
@@ -325,19 +324,6 @@ def installation() -> Public:
     }
 
 
-def write_modules(root: Path) -> None:
-    """Add each module of the imported version to `modules.json`, with the names in its `__all__`."""
-    modules = json.loads(MODULES.read_text())
-    for file in (file for package in PACKAGES for file in (root / package).rglob("*.py")):
-        path = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
-        if "._" in path or ".kubernetes" in path:  # private, or it needs a client that only `make kubernetes` installs
-            continue
-        exported = getattr(pkgutil.resolve_name(path), "__all__", ())
-        modules[path] = sorted({*modules.get(path, ()), *exported})
-    lines = [f" {json.dumps(path)}: {json.dumps(modules[path])}" for path in sorted(modules)]
-    MODULES.write_text("{\n" + ",\n".join(lines) + "\n}\n")
-
-
 def write(root: Path) -> None:
     """Write the snapshot of the imported version, whose files are in `root`. Previously public names stay public."""
     before = json.loads(SNAPSHOT.read_text())["names"]
@@ -347,7 +333,6 @@ def write(root: Path) -> None:
         with tempfile.TemporaryDirectory() as folder:
             found[part] = today(part, Path(folder), ())
     SNAPSHOT.write_text(json.dumps(found, indent=1, sort_keys=True) + "\n")
-    write_modules(root)
 
 
 def main() -> None:

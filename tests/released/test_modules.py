@@ -1,4 +1,7 @@
-"""Every module path of the last release still imports, with every name in its `__all__`."""
+"""Every module path up to 0.4.0 still imports, with every name in its `__all__`.
+
+Do not add to `modules.json`: undocumented paths are internal, and `public.json` has the documented ones.
+"""
 
 import json
 import pickle

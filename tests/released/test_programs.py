@@ -33,6 +33,7 @@ RUN = {
         *(f"integration/examples/test_{about}" for about in ("readme", "recipe_examples")),
     ],
     "f9e8458b": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "e33a3a07": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -93,6 +94,7 @@ TEST_PATCHES = {
     },
     "c49557c2": NEW_COMMANDS,
     "f9e8458b": {},
+    "e33a3a07": {},
 }
 """Replacements that adapt each release's tests to current output."""
 

@@ -110,6 +110,28 @@ def test_one_worker_leads_and_only_interrupted_iterations_repeat(
             done.add(latest.get(event["who"], 0))
 
 
+def test_group_is_upgraded_from_the_last_release_and_rolled_back(
+    make_stage: MakeStage, old_memcached: Memcached, recent: Versions
+) -> None:
+    """Old, mixed, new, mixed and old again. Each process stands by before the leader is stopped."""
+    options = {"program": "member", "announce": False, "sticky": True, "lease_ttl": 2.0}
+    stage = make_stage(old_memcached.url, iteration_length=0.2, seconds=0.1, **options)
+    old, new = recent.values()
+    (leader,) = stage.start(within=old)
+    stage.wait("slot", who=leader.name)
+    for version in (old, new, new, old, old):
+        (standby,) = stage.start(within=version)
+        stage.log(standby.name, f"(process {leader.pid})")  # it has read the leader's record
+        stopped = leader.send(signal.SIGTERM)
+        leader.wait()
+        stage.wait("slot", who=standby.name, after=stopped, takeover=False)
+        leader = standby
+    stage.end()
+    stage.verify()
+    first_attempts = [event["slot"] for event in stage.events("slot") if not event["takeover"]]
+    assert first_attempts == sorted(set(first_attempts))
+
+
 def test_no_tick_is_lost_and_only_interrupted_ticks_repeat(
     make_stage: MakeStage, old_store: str, recent: Versions, rng: random.Random
 ) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.released import RELEASED, unpack
 
 DATA = Path(__file__).parent
-INHERITED = {"5d01fb4": ["f83f0f4"], "c49557c2": ["f83f0f4", "5d01fb4"], "f9e8458b": ["f83f0f4", "5d01fb4", "c49557c2"]}
+INHERITED = {commit: RELEASED[1:position] for position, commit in enumerate(RELEASED)}
 """Earlier releases whose `write.py` runs first, because a release still writes their formats."""
 MOVED_HELPERS = {
     "tests.memcached": "tests.support.servers.memcached",
@@ -30,7 +30,7 @@ if __name__ == "__main__":
             folder = Path(place, "data")
             folder.mkdir()
             env = os.environ | {"PYTHONPATH": str(packages), "POLITICS_INTERFACES": "127.0.0.1"}
-            for release in (*INHERITED.get(commit, ()), commit):
+            for release in (*INHERITED[commit], commit):
                 script = (DATA / release / "write.py").read_text()
                 for old, new in MOVED_HELPERS.items() if release != commit else ():
                     script = script.replace(old, new)
