@@ -7,6 +7,7 @@ import pytest
 from election import Candidate, LeasePolicy, LeaseTerm, Register
 from election.locks.shared_lease import LockCandidate
 from election.witness import WITNESS_CELL
+from tests.support.servers.memcached import Memcached
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.redis import RedisServer, ReplicatedRedis
 from tests.support.waiting import until
@@ -95,3 +96,46 @@ def test_live_holder_is_respected_while_replicas_is_being_added(opened: Opened) 
         take(opened(master.url), "first")
         assert skips_the_wait(lock(opened(master.url), "new"))
         assert not skips_the_wait(lock(opened(master.url), "held"))
+
+
+def test_wait_on_a_full_redis_names_the_evictions(opened: Opened) -> None:
+    with RedisServer() as server:
+        candidate = lock(opened(server.url), "a", LeasePolicy(60))
+        assert not skips_the_wait(candidate)
+        assert "evict" not in candidate.doubt()
+        server.client.set("page", "cached", ex=3600)
+        server.client.config_set("maxmemory-policy", "volatile-lru")
+        server.client.config_set("maxmemory", 1)
+        until(lambda: server.client.info()["evicted_keys"])
+        server.client.config_set("maxmemory", 0)
+        assert not skips_the_wait(candidate)
+        assert "evict" in candidate.doubt()
+
+
+@pytest.mark.parametrize("options", ["", "?prefix=staging"])
+def test_memcached_flush_costs_locks_one_wait(options: str, opened: Opened) -> None:
+    with Memcached() as server:
+        url = server.url + options
+        for _ in range(2):
+            server.ask("flush_all")
+            first = opened(url)
+            assert not skips_the_wait(lock(first, "a"))
+            take(first, "b")
+            assert skips_the_wait(lock(opened(url), "c"))
+            assert not skips_the_wait(Candidate(opened(url), "worker", POLICY))
+
+
+@pytest.mark.parametrize("cause", ["flush pending", "evicted"])
+def test_memcached_has_no_fingerprint_while_it_may_lose_more(cause: str, opened: Opened) -> None:
+    with Memcached("-m", "4") as server:
+        server.ask("flush_all")
+        register = opened(server.url)
+        take(register, "a")
+        if cause == "evicted":
+            server.fill()
+        else:
+            server.ask("flush_all 3600")
+        take(register, "b")
+        candidate = lock(register, "c")
+        assert not skips_the_wait(candidate)
+        assert cause in candidate.doubt()

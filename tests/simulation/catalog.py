@@ -13,6 +13,7 @@ from tests.simulation import (
     crash_marks,
     crashes,
     failing_hosts,
+    flushes,
     isolation,
     priorities,
     proxy,
@@ -45,7 +46,7 @@ from tests.simulation.world import CORRUPTION_FAULTS, STANDARD_FAULTS, World
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT + cancels.CAUGHT
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
-CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT
+CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -76,6 +77,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *cancels.SIMULATIONS,
     *crash_marks.SIMULATIONS,
     *witness.SIMULATIONS,
+    *flushes.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(

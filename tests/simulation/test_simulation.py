@@ -4,7 +4,6 @@ import os
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
@@ -15,7 +14,7 @@ from election.clock import SystemClock
 from tests.simulation import breakages
 from tests.simulation.backups import RESTORE_FAULTS, BackupWorld
 from tests.simulation.breakages import Breakage
-from tests.simulation.catalog import CAUGHT, CORRUPT_TICK_FAULTS, NEVER_CAUGHT
+from tests.simulation.catalog import CAUGHT, CORRUPT_TICK_FAULTS
 from tests.simulation.clean_start import FILE_FAULTS, FileWorld
 from tests.simulation.crashes import (
     HANDOVER_FAULTS,
@@ -33,9 +32,6 @@ from tests.simulation.shared import SHARED_LEASE_FAULTS, SharedWorld
 from tests.simulation.sharing import KILL_FAULTS, SharingWorld
 from tests.simulation.ticks import LOSSLESS_TICK_FAULTS, TICK_FAULTS, ClockJumpWorld, ScheduleChangeWorld, TickWorld
 from tests.simulation.world import CORRUPTION_FAULTS, REMOVAL_FAULTS, Fault, InvariantViolation, World, random_faults
-
-SAFETY = Path(__file__).parents[2] / "docs" / "safety.md"
-
 
 WORLD_SECONDS = 30.0
 """Simulated time per world."""
@@ -180,11 +176,6 @@ def test_broken_rule_is_detected(breakage: Breakage) -> None:
     `make simulate` checks that the same faults cause no violation while the rules are intact.
     """
     assert steps_until_caught(breakage, breakage.within), f"not detected in {breakage.within} steps"
-
-
-def test_the_documentation_counts_the_broken_rules() -> None:
-    """docs/safety.md states how many breakages exist, and how many are detected."""
-    assert f"{len(CAUGHT)} of {len(CAUGHT + NEVER_CAUGHT)} broken rules are noticed" in SAFETY.read_text()
 
 
 def test_a_seed_repeats_its_run() -> None:

@@ -63,6 +63,7 @@ class CountingCandidate(LockCandidate):
         confirmed = super()._ask(question)
         link = self._register
         if confirmed:
+            link.world.waits_skipped += 1
             link.world.open_records_freed += question.witness_only
             link.world.newcomers_spared += link.clock.now() - link.seen_since < question.seconds
         return confirmed
@@ -75,6 +76,7 @@ class WitnessWorld(BackupWorld):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
+        self.waits_skipped = 0
         self.open_records_freed = 0
         self.newcomers_spared = 0
 

@@ -39,6 +39,11 @@ class RedisState(NamedTuple):
     """The counters of attached replicas. Empty without `replicas=`."""
 
     @property
+    def has_evicted(self) -> bool:
+        """Whether the server is known to have evicted a key since it started."""
+        return self.losses is not None and b"evicted_keys:0" not in self.losses
+
+    @property
     def fingerprint(self) -> str:
         """A hash that changes with every loss and never returns, or "" if losses cannot be detected."""
         if self.losses is None:

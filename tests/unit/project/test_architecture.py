@@ -125,6 +125,7 @@ PURE = {
         "election/stores/etcd/operations.py",
         "election/stores/passwords.py",
         "election/stores/passwords.py",
+        "election/stores/memcached/server_state.py",
         "election/stores/quorum/cells.py",
         "election/stores/quorum/rules.py",
         "election/stores/redis/server_state.py",

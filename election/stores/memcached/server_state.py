@@ -1,0 +1,69 @@
+"""Interprets memcached's `stats`: whether the server may have lost a lease. Pure.
+
+docs/proof.md explains the fingerprint under "The witness".
+"""
+
+import hashlib
+from collections.abc import Mapping
+from enum import Enum
+from typing import Any
+
+Stats = Mapping[bytes, Any]
+
+# The counters that grow when memcached may have dropped single items. Besides evicting, it deletes an item if the new
+# value is too large or finds no memory (with -M, say), or if the item is in use while its page is moved.
+DROP_STATS = {b"evictions", b"store_no_memory", b"store_too_large", b"slab_reassign_busy_deletes"}
+DATA_LOSS_STATS = DROP_STATS | {b"cmd_flush"}
+
+CLOCK_AT_START_SECONDS = 60
+"""How far the internal clock of memcached is ahead of its `uptime`."""
+UPTIME_SLACK_SECONDS = 3
+"""Upper bound on how far the `uptime` counter overstates the server's age.
+
+The counter starts at 2, and is computed from times truncated to whole seconds, so a late tick can add one more.
+"""
+
+
+class PossibleLoss(Enum):
+    """Why a server may have lost a lease. The value is a clause for the log."""
+
+    PROXY = "is a proxy"
+    DROPPED = "has evicted or dropped items. Every new name waits until it is restarted, so use a dedicated server"
+    UNCOUNTED = "does not count the items that it drops (1.6.13 and later do)"
+    FLUSHED = "was flushed, or has a delayed flush pending"
+    """It has lost items in no other way since it started."""
+    JUST_STARTED = "has just started"
+
+
+def possible_loss(stats: Stats, seconds: float) -> PossibleLoss | None:
+    """Return why a server with these counters may have lost a lease in the last `seconds`; None if it cannot have."""
+    if any(name.startswith(b"proxy_") for name in stats):
+        return PossibleLoss.PROXY  # it reports the proxy's uptime
+    if any(value for name, value in stats.items() if name in DROP_STATS or b"evict" in name):
+        return PossibleLoss.DROPPED
+    uptime = stats.get(b"uptime")
+    if not (stats.keys() >= DATA_LOSS_STATS and isinstance(uptime, int)):
+        return PossibleLoss.UNCOUNTED
+    if stats[b"cmd_flush"]:
+        return PossibleLoss.FLUSHED
+    if uptime < seconds + UPTIME_SLACK_SECONDS:
+        return PossibleLoss.JUST_STARTED
+    return None
+
+
+def flush_fingerprint(epoch: str, stats: Stats, settings: Stats) -> str | None:
+    """Return the fingerprint of a server that has lost items only to flushes that are over, and None for any other.
+
+    Args:
+        epoch: the server's identity, which must be the same before and after both requests.
+        stats: the response to `stats`.
+        settings: the response to `stats settings`.
+    """
+    # The drop counters must be zero, not just unchanged: after `stats reset` they can return under the same identity.
+    if possible_loss(stats, 0.0) is not PossibleLoss.FLUSHED:
+        return None
+    # A delayed flush is counted when it is requested, but drops items until the second `oldest` has ended.
+    oldest = settings.get(b"oldest")
+    if not isinstance(oldest, int) or oldest >= stats[b"uptime"] + CLOCK_AT_START_SECONDS:
+        return None
+    return hashlib.sha256(f"{epoch} {stats[b'cmd_flush']} {oldest}".encode()).hexdigest()
