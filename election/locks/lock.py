@@ -7,14 +7,17 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import ParamSpec, TypeVar, cast
 
 from election.candidate import Plan
+from election.cell import decode_for_report
+from election.clock import wall_ms
 from election.durations import Duration, to_seconds, total_seconds
 from election.errors import BadPolicy, NotElected
 from election.lease import LeasePolicy, reject_fast_failover
 from election.locks import with_blocks
+from election.locks.rules import is_locked
 from election.locks.shared_lease import LockCandidate, SharedCandidate
 from election.locks.waiting import COROUTINE_ADVICE, Acquisition, WaitStrategy, inherit_metadata
 from election.record import check_name, shorten_name
-from election.register import Register
+from election.register import Register, with_default_methods
 from election.rules import View
 from election.runtime.greenlets import in_event_loop
 from election.stores.default_store import choose_store, open_shared_store
@@ -114,6 +117,28 @@ class Lock:
             register, self.name, self._leases, self._policy, self._candidate_class, self._seen, plan, waiting
         )
         return acquisition.run(total_seconds(timeout, "timeout"))
+
+    def locked(self) -> bool:
+        """Return whether any process holds the lock. This reads the store once, and never waits for the lock.
+
+        A `Semaphore` is locked while all permits are held. The `read` side of a `ReadWriteLock` is locked while a
+        writer holds it, and the `write` side while anyone does.
+
+        The result is only a hint, so use `timeout=0` to act on it. A holder does not count if the store has just lost
+        its record, or if its last renewal is more than `ttl` away from this host's wall clock.
+
+        Raises:
+            StoreUnavailable: the store did not respond in time.
+            BadRecord: the store holds something other than a lease under this name.
+        """
+        register = with_default_methods(self._register())
+        for name, cell in zip(self._leases, register.read_many(self._leases), strict=True):
+            if cell is None:
+                return False
+            record = decode_for_report(with_default_methods(register.shard(name)), name, cell)
+            if not is_locked(record, wall_ms(), for_sharer=self._candidate_class is SharedCandidate):
+                return False
+        return True
 
     def __enter__(self) -> LeaseTerm:
         term = self.acquire()

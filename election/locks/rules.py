@@ -50,6 +50,14 @@ def seems_held(first: View, view: View, wall_ms: int) -> bool:
     return changed or abs(wall_ms - record.at_ms) < record.ttl_ms
 
 
+def is_locked(record: Record, wall_ms: int, *, for_sharer: bool) -> bool:
+    """Return whether a single read shows a holder that appears to be alive. Sharers do not lock each other out."""
+    if for_sharer and sharers(record):
+        return False
+    view = View(record)
+    return seems_held(view, view, wall_ms)
+
+
 def sharers(record: Record | None) -> frozenset[str]:
     """Return the names of the lease's sharers. The set is empty for an exclusive or free lease."""
     if record is None or record.state is not State.HELD:

@@ -584,3 +584,43 @@ def test_dead_holders_permit_is_recovered_while_others_are_free(store: str) -> N
         return len(found) == 2
 
     until(take, "both permits")
+
+
+def test_locked_reads_once_and_writes_nothing() -> None:
+    faulty = FaultyStore(SystemClock())
+    link = faulty.link()
+    requests = list[str]()
+    link.before = requests.append
+    observer = Lock("x", store=link)
+    assert not observer.locked()
+    with Lock("x", store=faulty.link(), ttl=600):
+        assert observer.locked()
+    assert not observer.locked()
+    assert requests == ["read"] * 3
+    link.cut = True
+    with pytest.raises(StoreUnavailable):
+        observer.locked()
+
+
+def test_lock_of_a_dead_holder_is_not_locked(store: str) -> None:
+    register = open_register(store)
+    Candidate(register, "x", LeasePolicy(0.1), renew_with=lambda *_: None).campaign()
+    until(lambda: not Lock("x", store=store).locked())
+    assert state(store) is State.HELD
+
+
+def test_semaphore_is_locked_while_all_permits_are_held(store: str) -> None:
+    semaphore = Semaphore("x", 2, store=store, ttl=600)
+    with semaphore:
+        assert not semaphore.locked()
+        with semaphore:
+            assert semaphore.locked()
+        assert not semaphore.locked()
+
+
+def test_readers_lock_only_the_write_side(store: str) -> None:
+    lock = ReadWriteLock("x", store=store, ttl=600)
+    with lock.read:
+        assert (lock.read.locked(), lock.write.locked()) == (False, True)
+    with lock.write:
+        assert (lock.read.locked(), lock.write.locked()) == (True, True)
