@@ -9,6 +9,7 @@ import os
 import socket
 import threading
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
 from urllib.parse import SplitResult, urljoin, urlsplit
 
@@ -30,6 +31,12 @@ log = logging.getLogger("discovery")
 
 Check = Callable[[], object] | str
 """A function, an `http://` or `https://` URL, a path on the service's own URL, or `tcp://host:port`."""
+
+
+class _Health(Enum):
+    UNCHECKED = auto()
+    HEALTHY = auto()
+    UNHEALTHY = auto()
 
 
 class HealthMonitor:
@@ -64,7 +71,10 @@ class HealthMonitor:
         check_number(failures, "check_failures", minimum=1, integer=True, error=ValueError)
         self._service, self._probe = service, _make_probe(check, url, self._timeout, authority)
         self._is_address, self._failure_limit = isinstance(check, str), failures
-        self._reason, self._failures, self._has_passed = NOT_CHECKED_YET, 0, False
+        self._health = _Health.UNCHECKED
+        self._reason = NOT_CHECKED_YET  # the text to announce
+        self._failures = 0
+        self._has_passed = False
         self._subscriber: Callable[[str], object] = lambda reason: None
         self._checked, self._stopped, self._lock = threading.Event(), threading.Event(), threading.Lock()
 
@@ -107,7 +117,7 @@ class HealthMonitor:
         def record_timeouts() -> None:
             while not finished.wait(self._timeout) and not self._stopped.is_set():
                 overdue.set()
-                self._record(timed_out)
+                self._record_failure(timed_out)
 
         timer = threading.Thread(target=record_timeouts, name="health check timer", daemon=True)
         timer.start()
@@ -117,27 +127,43 @@ class HealthMonitor:
             error, reason = exc, f"{type(exc).__name__}: {exc}".removesuffix(": ")
         finished.set()
         timer.join()
-        if not overdue.is_set():
-            self._record(timed_out if uptime() - started >= self._timeout else _printable(reason))
+        if overdue.is_set():  # the timer has recorded it
+            return error
+        if uptime() - started >= self._timeout:
+            self._record_failure(timed_out)
+        elif reason:
+            self._record_failure(_printable(reason))
+        else:
+            self._record_pass()
         return error
 
-    def _record(self, reason: str) -> None:
-        """Count one result, and report it if it changes the service's health."""
+    def _record_pass(self) -> None:
         with self._lock:
-            self._failures = self._failures + 1 if reason else 0
-            self._has_passed |= not reason
-            if not self._reason and self._failures < self._failure_limit:
-                return
-            previous, self._reason = self._reason, reason
-            self._checked.set()
-            if reason == previous or self._stopped.is_set():
-                return
-            self._subscriber(reason)
-        was_failing = previous not in ("", NOT_CHECKED_YET)
-        if reason and not was_failing:
-            log.warning("%s is unhealthy, so lookups skip it: %s", self._service, reason)
-        elif was_failing and not reason:
+            self._failures = 0
+            self._has_passed = True
+            has_recovered = self._health is _Health.UNHEALTHY and not self._stopped.is_set()
+            self._set_health(_Health.HEALTHY)
+        if has_recovered:
             log.warning("%s is healthy, so lookups include it", self._service)
+
+    def _record_failure(self, reason: str) -> None:
+        with self._lock:
+            self._failures += 1
+            if self._health is _Health.HEALTHY and self._failures < self._failure_limit:
+                return
+            starts_failing = self._health is not _Health.UNHEALTHY and not self._stopped.is_set()
+            self._set_health(_Health.UNHEALTHY, reason)
+        if starts_failing:
+            log.warning("%s is unhealthy, so lookups skip it: %s", self._service, reason)
+
+    def _set_health(self, health: _Health, reason: str = "") -> None:
+        """Store a result, and tell the subscriber if it is new. The caller holds the lock."""
+        is_new = reason != self._reason
+        self._health = health
+        self._reason = reason
+        self._checked.set()
+        if is_new and not self._stopped.is_set():
+            self._subscriber(reason)
 
 
 def _make_probe(

@@ -15,8 +15,8 @@ from typing import Literal, NamedTuple
 from discovery.addresses import is_loopback
 from discovery.registry.url import DEFAULT_PORTS
 
-Scope = Literal["", "host", "network"]
-"""From where a server can be reached. It is empty while that is unknown."""
+Scope = Literal["host", "network"]
+"""From where a server can be reached."""
 PROBE_TIMEOUT_SECONDS = 0.5
 
 _AUTHORITY = re.compile(r"(?:(?P<scheme>[\w+.:-]+)://)?(?:[^/?#]*@)?(?P<places>[^/?#;]*)")
@@ -77,19 +77,32 @@ def with_written_host(url: str, host: str) -> str:
     return url[: place.start("host")] + host + url[place.end("host") :]
 
 
-def probe_scope(url: str, hosts: Sequence[str], known: Scope = "") -> Scope:
-    """Return from where the server at one of this host's URLs can be reached. `hosts` are this host's addresses.
+def probe_scope(url: str, hosts: Sequence[str], known: Scope | None = None) -> Scope | None:
+    """Return from where the server at one of this host's URLs can be reached, or None while that is unknown.
 
     A server sees at most two connections, without data: only attempts that were refused are ever repeated.
+
+    Args:
+        url: the registered URL.
+        hosts: this host's addresses.
+        known: the result of the previous probe.
     """
-    local = local_url(url)
-    if local is None or known == "network" or all(map(is_loopback, hosts)):
+    if known == "network":
         return known
-    if local.fixed or local.wildcard:
-        return "host" if local.fixed else "network"
-    if not known and not _accepts(local.host.strip("[]"), local.port):
-        return ""  # it has not started yet, or does not use TCP
-    return "network" if _accepts(local.choose(hosts), local.port) else "host"
+    local = local_url(url)
+    is_offline = all(is_loopback(host) for host in hosts)
+    if local is None or is_offline:
+        return known
+    if local.fixed:
+        return "host"
+    if local.wildcard:
+        return "network"
+    is_listening = known == "host" or _accepts(local.host.strip("[]"), local.port)
+    if not is_listening:
+        return None  # it has not started yet, or does not use TCP
+    if _accepts(local.choose(hosts), local.port):
+        return "network"
+    return "host"
 
 
 def explain_host_scope(url: str) -> str:

@@ -88,7 +88,7 @@ class Offer:
         unhealthy: why the provider's health check fails, or an empty string.
         fence: a leader's fencing token, or 0. Lookups only use a service's offers with the highest one.
         device: the name of this member of a pool, or an empty string.
-        scope: from where a URL with a loopback or wildcard host can be reached.
+        scope: from where a URL with a loopback or wildcard host can be reached, if that is known.
         loopback_id: identifies the host that such a URL means, or is empty.
         out_of_reach: this process is outside the scope. `unhealthy` then says so.
     """
@@ -104,7 +104,7 @@ class Offer:
     unhealthy: str = ""
     fence: int = 0
     device: str = ""
-    scope: Scope = ""
+    scope: Scope | None = None
     loopback_id: str = ""
     out_of_reach: bool = False
 
@@ -285,7 +285,7 @@ def parse(name: str, properties: Mapping[str, str], secret: bytes | Sequence[byt
         unhealthy=properties.get("down", ""),
         fence=fence,
         device=properties.get("device", ""),
-        scope=_SCOPES.get(properties.get("scope", ""), ""),
+        scope=_SCOPES.get(properties.get("scope", "")),
         loopback_id=properties.get("lo", ""),
     )
 

@@ -46,9 +46,9 @@ def test_other_urls_are_not_local(url):
     ("url", "scope", "hosts"),
     [
         ("http://localhost", "host", HOSTS),
-        ("https://localhost", "", HOSTS),
-        ("mongodb://db.example.com:1,localhost:2", "", HOSTS),
-        ("http://0.0.0.0", "", ["127.0.0.1"]),
+        ("https://localhost", None, HOSTS),
+        ("mongodb://db.example.com:1,localhost:2", None, HOSTS),
+        ("http://0.0.0.0", None, ["127.0.0.1"]),
     ],
 )
 def test_url_that_cannot_be_resolved_is_out_of_reach(url, scope, hosts):
