@@ -178,6 +178,7 @@ class Client:
             return None
         connection = getattr(self._local, "connection", None)
         near = own_side(connection.sock) if connection else ""  # the server can call back on this address
+        objects.reset_idle_timer(value)  # or the receiver might get an address that has already expired
         address = objects.address_of(value, near)
         if address is None:
             lent = self.lend(value)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
-from discovery.errors import BadMessage, CannotTravel, RemoteError
+from discovery.errors import BadMessage, CannotTravel, NoSuchObject, RemoteError
 from discovery.remote import objects
 from discovery.remote.async_results import ASYNC_RESULT_TYPES, AsyncRunner
 from discovery.remote.auth import SharedKey
@@ -100,13 +100,26 @@ class ConnectionHandler:
         if type(request) is not list or tuple(map(type, request)) != _CALL_FIELD_TYPES:
             raise BadMessage("Malformed call. Expected [object ID, method name, args, kwargs]")
         object_id, name, args, kwargs = request
-        target = self._table.find(object_id)
+        target = self._find(object_id)
         result = objects.method(target, name)(*args, **kwargs)
         if type(result) in ASYNC_RESULT_TYPES:
             return self._runner.finish(result)
         if name in ("__call__", "new") and isinstance(target, type) and isinstance(result, target):
             self._table.lend(result)
         return result
+
+    def _find(self, object_id: str) -> Any:
+        """Return a call's target. Log a call that comes too late, but not the expiry: most objects end that way."""
+        try:
+            return self._table.find(object_id)
+        except NoSuchObject:
+            if class_name := self._table.expired_class(object_id):
+                text = (
+                    "%s missed a call from %s, because it was passed by reference and has expired while idle. "
+                    "To keep it, raise keep= of this process's Registry or Server, or serve it with Server.serve"
+                )
+                self._warn(f"expired {class_name}", text, class_name, self._peer)
+            raise
 
     def _send_pending(self, pending: Pending) -> None:
         try:

@@ -2,6 +2,7 @@
 
 import secrets
 import threading
+from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial, partialmethod, singledispatchmethod
 from types import MethodType
@@ -17,6 +18,8 @@ __all__ = ["ObjectTable", "address_of", "by_reference", "found_at", "goes_by_ref
 
 T = TypeVar("T")
 LOAN_ID_PREFIX = "loan-"
+MAX_EXPIRED_IDS = 10_000
+"""How many expired objects a server remembers, to explain a late call in its log."""
 
 # Shared by all servers in this process, so a returning reference resolves to the original object on any of them.
 # The keys omit the host, because a host can have several addresses and they can change.
@@ -28,6 +31,13 @@ def address_of(target: Any, near: str = "") -> Address | None:
     """Return the current address of a served object, or None. See `ObjectTable` for `near`."""
     table, object_id = _by_identity.get(_identity(target), (None, ""))
     return None if table is None else table.address(object_id, near)
+
+
+def reset_idle_timer(target: Any) -> None:
+    """Count one use of an object, if a server in this process has lent it."""
+    table, object_id = _by_identity.get(_identity(target), (None, ""))
+    if table is not None:
+        table.reset_idle_timer(object_id)
 
 
 def found_at(address: Address) -> Any:
@@ -84,6 +94,7 @@ class ObjectTable:
         self._lock = threading.RLock()
         self._objects: dict[str, Any] = {}
         self._lent: dict[str, float] = {}  # ID -> expiry time
+        self._expired = OrderedDict[str, str]()  # ID -> class name, oldest first
         self._barred: dict[str, Exception] = {}  # ID -> exception that calls raise
         self._next_sweep = 0.0
         self.port = 0
@@ -149,11 +160,21 @@ class ObjectTable:
                 raise self._barred[object_id].with_traceback(None)
             if object_id in self._lent:
                 if self._lent[object_id] <= self._clock():
-                    self._remove(object_id)
+                    self._expire(object_id)
                 self._touch(object_id, 0.0)
             if object_id not in self._objects:
                 raise _no_such_object(object_id)
             return self._objects[object_id]
+
+    def reset_idle_timer(self, object_id: str) -> None:
+        """Count one use of an object, if it is lent."""
+        with self._lock:
+            self._touch(object_id, 0.0)
+
+    def expired_class(self, object_id: str) -> str | None:
+        """Return the class name of the object that had this ID, or None unless it expired while idle."""
+        with self._lock:
+            return self._expired.get(object_id)
 
     def remove(self, target: Any) -> None:
         """Stop serving an object, under all of its ids."""
@@ -192,7 +213,7 @@ class ObjectTable:
             if now >= self._next_sweep:
                 self._next_sweep = now + self._keep
                 for object_id in [lent for lent, until in self._lent.items() if until <= now]:
-                    self._remove(object_id)
+                    self._expire(object_id)
 
     def __len__(self) -> int:
         return len(self._objects)
@@ -214,6 +235,12 @@ class ObjectTable:
         if _by_identity.get(_identity(target)) == (self, object_id):
             del _by_identity[_identity(target)]
 
+    def _expire(self, object_id: str) -> None:
+        self._expired[object_id] = type(self._objects[object_id]).__qualname__
+        if len(self._expired) > MAX_EXPIRED_IDS:
+            self._expired.popitem(last=False)
+        self._remove(object_id)
+
     def _touch(self, object_id: str, keep: float) -> None:
         if object_id in self._lent:
             until = self._clock() + max(keep, self._keep)
@@ -223,7 +250,8 @@ class ObjectTable:
 def by_reference(cls: type[T]) -> type[T]:
     """Class decorator: pass instances of this class and its subclasses by reference.
 
-    Sending an instance lends it. See `Server.lend`.
+    Sending an instance lends it: it expires once it has been idle for `keep` seconds, ten minutes by default. To keep a
+    callback for rare events, use `Registry(keep=math.inf)` or `Server.serve`.
     """
     cls._by_reference = True  # type: ignore[attr-defined]
     return cls
