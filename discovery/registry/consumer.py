@@ -23,6 +23,7 @@ from discovery.remote.threads import BlockingOperation
 from discovery.tuples.entry import seconds_or_forever
 from discovery.tuples.template import Fields
 from election.durations import Duration, total_seconds
+from election.record import MAX_HOST_LENGTH
 
 T = TypeVar("T")
 
@@ -185,6 +186,7 @@ class ServiceConsumer:
         Raises:
             ServiceOnLoan: on entry, if the service did not become free within `timeout`.
             ServiceNotFound: on entry, if the service has no provider.
+            ConnectionLost: on entry, if the service is announced but no owner could be reached.
             RequestCanceled: on entry, if `Loan.cancel` was called or the registry was closed.
             LoanLost: on exit, if the loan ended early.
         """
@@ -196,7 +198,7 @@ class ServiceConsumer:
         length = total_seconds(ttl, "ttl", error=BadTime)
 
         def acquire(wakeup: Wakeup) -> Grant:
-            name = holder or f"{socket.gethostname()}:{os.getpid()}"
+            name = holder or f"{socket.gethostname()[:MAX_HOST_LENGTH]}:{os.getpid()}"
             terms = Terms(wanted, url, length, seconds_or_forever(timeout), name)
             return self.start()._borrowing.acquire(terms, wakeup)
 

@@ -152,6 +152,7 @@ class Finder:
 
     def lost(self, address: Address) -> None:
         """Evict all offers of an unreachable server until they are announced again."""
+        self.view.note_unreachable(address[1:])
         self._suspect(lambda offer: offer.server == address[1:])
 
     def _suspect(self, suspect: Callable[[Offer], bool]) -> None:

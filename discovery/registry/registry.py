@@ -41,7 +41,7 @@ from discovery.registry.shutdown import close_at_exit, drain_calls
 from discovery.registry.subnets import wait_for_subnets
 from discovery.registry.transport import MulticastTransport, OfferTransport, Properties
 from discovery.registry.upkeep import keep_up
-from discovery.registry.url import check_name
+from discovery.registry.url import check_name, default_app
 from discovery.registry.view import ServiceView
 from discovery.remote.auth import KeySetting
 from discovery.remote.proxy import validate_timeout
@@ -87,7 +87,7 @@ class Registry(ServiceConsumer):
             Defaults to `$POLITICS_SECRET`, then to the shared key.
         access: which clients may call this process's services. See `Server`.
         tls: client and server certificates. See `Server`.
-        keep: seconds to keep an object that was passed by reference, after its last use.
+        keep: seconds to keep an object that was passed by reference, after its last use. `math.inf` keeps them all.
         timeout: seconds that a call may take. None waits as long as the provider is alive. `within(proxy, seconds)`
             overrides it for one proxy.
         heartbeat: seconds between announcements, 0.1 to 60. If this process is killed, its services expire after three
@@ -120,7 +120,7 @@ class Registry(ServiceConsumer):
         self._arguments = {name: value for name, value in locals().items() if name != "self"}  # for a forked child
         if store is not None and ring is not None:
             raise TypeError("Pass either store= or ring=, not both")
-        self.app = check_name(app or f"{socket.gethostname()}_{os.getpid()}", "app")
+        self.app = check_name(app or default_app(socket.gethostname(), os.getpid()), "app")
         for setting, value in {"app": app, "ring": ring, "advertise": advertise}.items():
             reject_unexpanded(value or "", setting)
         heartbeat = total_seconds(heartbeat, "heartbeat period", error=BadTime)

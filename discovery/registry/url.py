@@ -1,5 +1,6 @@
 """Parses and validates service URLs, `distributed://app/Service?key=value`, and metadata. Pure."""
 
+import hashlib
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
@@ -10,7 +11,8 @@ from election.stores.passwords import redacted
 
 SCHEME = "distributed"
 DEFAULT_PORTS = {"http": 80, "https": 443, "ws": 80, "wss": 443}
-_NAME = re.compile(r"[^\s/?#\x00-\x1f\x7f]{1,64}")
+MAX_NAME_LENGTH = 64
+_NAME = re.compile(rf"[^\s/?#\x00-\x1f\x7f]{{1,{MAX_NAME_LENGTH}}}")
 _METADATA_KEY = re.compile(r"[A-Za-z0-9_.-]{1,32}")
 _PASSWORD = re.compile(r"^((?:[\w+.:-]+://)?+[^/:]*:)[^/]*@")
 MAX_METADATA_VALUE_BYTES = 200
@@ -112,6 +114,20 @@ def check_metadata(metadata: Mapping[str, str] | None) -> Metadata:
             f"The metadata needs {size} bytes. The limit is {MAX_METADATA_BYTES}, so serve larger data from the service"
         )
     return tuple(sorted(metadata.items()))
+
+
+def default_app(host: str, pid: int) -> str:
+    """Return `HOST_PID`, shortened if that is not a valid app name.
+
+    A digest keeps shortened names distinct: the pods of a deployment differ only at the end, and have the same PID.
+    """
+    name = f"{host}_{pid}"
+    if _NAME.fullmatch(name):
+        return name
+    digest = hashlib.sha256(host.encode(errors="replace")).hexdigest()[:12]
+    suffix = f"-{digest}_{pid}"
+    prefix = re.sub(r"[^\w.-]", "-", host)
+    return prefix[: MAX_NAME_LENGTH - len(suffix)] + suffix
 
 
 def check_name(value: Any, what: str, within: object = None) -> str:

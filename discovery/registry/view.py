@@ -36,6 +36,9 @@ MAX_SUGGESTION_CANDIDATES = 50
 """How many names, preselected by shared bigrams, are compared in full for a "did you mean" suggestion."""
 MAX_REJECTIONS = 1000
 """How many rejected announcements are remembered, to explain a failed lookup."""
+MAX_UNREACHABLE_OFFERS = 1000
+UNREACHABLE_SECONDS = 30.0
+"""For how long a failed connection explains why an offer is missing."""
 
 _FENCE = attrgetter("fence")
 _Key = tuple[str | None, str]
@@ -112,6 +115,7 @@ class ServiceView:
         self._index = _Providers()
         self._verified: set[str] = set()  # offers whose latest state is known to come from the owner
         self._rejections: dict[str, tuple[_Key, str]] = {}  # announcement -> (the service it claims, the reason)
+        self._unreachable = deque[tuple[Offer, float]](maxlen=MAX_UNREACHABLE_OFFERS)  # (offer, when)
         self._counts: Counter[tuple[str, int] | str | None] = Counter()  # offers per server and per app
         self._watches: list[OfferWatch[Any]] = []
         self._undelivered: deque[tuple[list[OfferWatch[Any]], Offer | None, Offer | None]] = deque()  # (to, old, new)
@@ -288,6 +292,22 @@ class ServiceView:
         with self._lock:
             self._rejections.pop(name, None)
 
+    def note_unreachable(self, server: tuple[str, int]) -> None:
+        """Remember the offers of a server that are about to be evicted, to explain the next failed lookups."""
+        now = uptime()
+        with self._lock:
+            self._unreachable.extend((offer, now) for offer in self._offers.values() if offer.server == server)
+
+    def _unreachable_server(self, wanted: Wanted) -> tuple[str, int] | None:
+        """Return a server that offered this service until a recent connection to it failed."""
+        query = ServiceQuery(*wanted)
+        cutoff = uptime() - UNREACHABLE_SECONDS
+        with self._lock:
+            for offer, failed_at in reversed(self._unreachable):
+                if failed_at > cutoff and query[:2] in _keys(offer) and offer.matches(query.metadata):
+                    return offer.server
+        return None
+
     def not_found_error(self, wanted: Wanted, requested: str, where: str) -> ServiceNotFound:
         """Return the error for a lookup that found nothing."""
         matching = self.providers(wanted)
@@ -297,6 +317,9 @@ class ServiceView:
             return ServiceNotFound(f"Cannot use {requested} from this host: {matching[0].unhealthy}")
         if reasons := [offer.unhealthy for offer in matching if offer.unhealthy]:
             return ServiceNotFound(f"{requested} has no healthy provider: {reasons[0]}")
+        if server := self._unreachable_server(wanted):
+            host, port = server
+            return ServiceNotFound(f"Cannot use {requested}: its provider at {host}, port {port}, could not be reached")
         app, service = wanted[:2]
         with self._lock:
             rejected = [why for key, why in self._rejections.values() if (app, service) in (key, (None, key[1]))]

@@ -73,6 +73,14 @@ class LoanRequest:
         self._stream: RemoteStream | None = None
         self._closed = False
 
+    @property
+    def lender(self) -> Address:
+        """The address of the owner."""
+        first = next(iter(self.offers.values()))
+        address = remote_address(first.owner)
+        assert address is not None
+        return address
+
     def send(self, waited: float) -> None:
         """Send the request. `waited` seconds determine its place in the queue."""
         try:
@@ -96,23 +104,36 @@ class LoanRequest:
         self._wakeup.set()
 
     def _reserve(self, waited: float) -> Reservation:
-        first, ttl = next(iter(self.offers.values())), self._terms.ttl
-        lender = remote_address(first.owner)
-        assert lender is not None
+        first = next(iter(self.offers.values()))
+        ttl = self._terms.ttl
         try:
-            arguments = [list(self.offers), ttl, self.queues, waited, self._terms.holder]
-            stream, name = self._client.stream(lender, "request", arguments, RESPONSE_GRACE_SECONDS), []
-        except NoSuchMethod:  # an older release, which has one device per name
-            arguments = [first.key, ttl, None if self.queues else 0.0]
-            stream, name = self._client.stream(lender, "borrow", arguments, RESPONSE_GRACE_SECONDS), [first.name]
+            stream = self._open("request", [list(self.offers), ttl, self.queues, waited, self._terms.holder])
+        except NoSuchMethod:  # an older release, which has one device per name and does not name it in the response
+            timeout = None if self.queues else 0.0
+            stream = self._open("borrow", [first.key, ttl, timeout])
+            response = [*self._receive(stream), first.name]
+        else:
+            response = self._receive(stream)
+        match response:
+            case [str(address), int(revision), str(device)] if device in self.offers:
+                return Reservation(self.offers[device], self.lender, address, revision, stream)
+        raise BadMessage(f"Invalid loan response: {response!r:.100}")
+
+    def _open(self, method: str, arguments: list[object]) -> RemoteStream:
+        """Call the owner, and return the stream on which it will respond."""
+        stream = self._client.stream(self.lender, method, arguments, RESPONSE_GRACE_SECONDS)
         call_after_fork(stream.drop)  # a child's copy of the socket would hide our death from the owner
-        self._stream, self.accepted = stream, True
+        self._stream = stream
+        self.accepted = True
         if self._closed:
             raise RequestCanceled("The request was closed")
-        match [*(batch := _next_batch(stream, None if self.queues else RESPONSE_GRACE_SECONDS)), *name]:
-            case [str(address), int(revision), str(device)] if device in self.offers:
-                return Reservation(self.offers[device], lender, address, revision, stream)
-        raise BadMessage(f"Invalid loan response: {batch!r:.100}")
+        return stream
+
+    def _receive(self, stream: RemoteStream) -> list[object]:
+        """Wait for the owner's reservation. In its queue, that may take any time."""
+        if self.queues:
+            return _next_batch(stream, timeout=None)
+        return _next_batch(stream, RESPONSE_GRACE_SECONDS)
 
 
 class LoanWaiter:
@@ -123,6 +144,8 @@ class LoanWaiter:
         self._started_at, self._listening_since = uptime(), listening_since
         self._requests: dict[str, LoanRequest] = {}  # the latest one, by owner ID
         self._owner_responded = False
+        self._unreachable: dict[str, ConnectionLost] = {}
+        """The last connection error of each owner that has not responded since. It outlives the request."""
 
     def wait(self, where: Callable[[], str]) -> tuple[Reservation, float]:
         """Return a confirmed reservation and when its confirmation was sent. `where` names the network in errors.
@@ -152,13 +175,25 @@ class LoanWaiter:
 
     def _timeout_error(self, owners: dict[str, list[Offer]], where: str) -> Exception:
         if not self._owner_responded:
-            for request in self._requests.values():
-                if isinstance(request.outcome, ConnectionLost):
-                    return request.outcome
+            for owner, request in self._requests.items():
+                if request.outcome is None or isinstance(request.outcome, ConnectionLost):
+                    return self._unreachable_error(owner)
         for owner, offers in owners.items():  # the view may lag behind the owner
             if self._requests[owner].accepted and not all(offer.unhealthy for offer in offers):
                 return ServiceOnLoan(f"{self._terms.url} is on loan")
+        for owner, offers in owners.items():
+            has_free_device = any(not offer.on_loan and not offer.unhealthy for offer in offers)
+            if has_free_device and owner in self._unreachable:
+                return self._unreachable_error(owner)
         return self._view.not_found_error(self._terms.wanted, self._terms.url, where)
+
+    def _unreachable_error(self, owner: str) -> ConnectionLost:
+        request = self._requests[owner]
+        if isinstance(request.outcome, ConnectionLost):
+            return request.outcome
+        if owner in self._unreachable:  # a retry is under way
+            return self._unreachable[owner]
+        return ConnectionLost(f"Cannot reach the owner of {self._terms.url} at {request.lender.place}")
 
     def _deadline(self) -> float:
         self._owner_responded |= any(request.accepted for request in self._requests.values())
@@ -180,6 +215,10 @@ class LoanWaiter:
         """Confirm the first reservation that has arrived. Raise any error that a retry cannot fix."""
         for owner, request in self._requests.items():
             outcome = request.outcome
+            if isinstance(outcome, ConnectionLost):
+                self._unreachable[owner] = outcome
+            elif request.accepted:
+                self._unreachable.pop(owner, None)
             if isinstance(outcome, Reservation):
                 return self._confirm(owner, outcome)
             if outcome is not None and not isinstance(outcome, _TRANSIENT_ERRORS):

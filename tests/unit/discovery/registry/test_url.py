@@ -5,7 +5,7 @@ import pytest
 from discovery.errors import BadAnnouncement, BadURL
 from discovery.registry import Service, ServiceURL
 from discovery.registry.offer import MAX_CLOCK_SKEW_SECONDS, InvalidOffer, Offer, parse
-from discovery.registry.url import check_metadata, check_name
+from discovery.registry.url import check_metadata, check_name, default_app
 
 SECRET = b"between us"
 OFFER = Offer(
@@ -89,3 +89,13 @@ def test_metadata_is_sorted_by_key() -> None:
 def test_invalid_metadata_is_rejected(metadata, keyword: str) -> None:
     with pytest.raises(BadAnnouncement, match=keyword):
         check_metadata(metadata)
+
+
+def test_default_app_is_host_and_pid_if_that_fits():
+    assert default_app("h" * 59, 4711) == "h" * 59 + "_4711"
+
+
+@pytest.mark.parametrize("host", ["h" * 56, "h" * 252, "build host #", "caf\udce9" * 20])
+def test_default_app_is_valid_and_distinct_on_any_host(host):
+    apps = {check_name(default_app(host + last, pid), "app") for last in "ab" for pid in (1, 4194304)}
+    assert len(apps) == 4
