@@ -1,6 +1,5 @@
 """What people naturally type either works, or gets a message that says what to write."""
 
-import socket
 import threading
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
@@ -10,6 +9,7 @@ import httpx
 import pytest
 
 from politics import BadPolicy, Retry, Scheduler, ShardWorker, TokenWorker
+from tests.support.processes import free_port
 from tests.support.waiting import until
 
 
@@ -82,13 +82,11 @@ def test_retry_without_brackets_is_rejected_as_an_argument() -> None:
 
 
 def test_log_names_the_class_to_add_if_only_a_cause_would_be_retried(caplog: pytest.LogCaptureFixture) -> None:
-    with socket.socket() as not_listening:
-        not_listening.bind(("127.0.0.1", 0))
-        url = f"http://127.0.0.1:{not_listening.getsockname()[1]}/"
-        jobs = Scheduler("api", store="memory://familiar", announce=False, on_error=Retry(on=ConnectionError))
-        jobs.every("1d", at_start=True, name="get")(lambda: httpx.get(url, trust_env=False))
-        with jobs:
-            until(lambda: "giving up" in caplog.text, "the failure")
+    url = f"http://127.0.0.1:{free_port()}/"
+    jobs = Scheduler("api", store="memory://familiar", announce=False, on_error=Retry(on=ConnectionError))
+    jobs.every("1d", at_start=True, name="get")(lambda: httpx.get(url, trust_env=False))
+    with jobs:
+        until(lambda: "giving up" in caplog.text, "the failure")
     assert "add httpx.ConnectError" in caplog.text
 
 

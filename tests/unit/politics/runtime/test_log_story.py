@@ -2,12 +2,11 @@
 
 import logging
 import os
-import traceback
 
 import pytest
 
-from politics import Retry, Scheduler, ShardWorker, TokenWorker
-from tests.unit.politics.worker.test_extra_runs import ALL_KINDS, failing
+from politics import Scheduler, ShardWorker, TokenWorker
+from tests.unit.politics.worker.test_extra_runs import ALL_KINDS
 from tests.unit.politics.worker.test_extra_runs import start as start
 
 
@@ -46,17 +45,6 @@ def test_routine_run_logs_only_its_start_and_its_end(start, fake_clock, caplog):
 
 
 @ALL_KINDS
-def test_retry_blames_no_other_leader_and_its_traceback_starts_in_the_job(start, fake_clock, caplog):
-    start(failing([]), on_error=Retry(retries=1, backoff=5))
-    fake_clock.advance(40)
-    retry = logged(caplog, "slot_started")[1].getMessage()
-    assert "attempt 2" in retry
-    assert "leader" not in retry
-    first_frame = traceback.extract_tb(logged(caplog, "slot_failed")[0].exc_info[2])[0]
-    assert os.path.basename(first_frame.filename) == "test_extra_runs.py"
-
-
-@ALL_KINDS
 @pytest.mark.parametrize("end", ["crash", "stop"])
 def test_only_a_takeover_after_a_crash_is_a_warning(start, fake_clock, caplog, end):
     processes = start(lambda term: (term.lost.wait(50), term.check()))
@@ -76,22 +64,3 @@ def test_dead_member_is_reported_once_for_all_its_shards(two_workers, fake_clock
     fake_clock.advance(30)
     assert len(second.owned) == 6
     assert len(takeover_warnings(caplog)) == 1
-
-
-def test_standby_does_not_end_on_the_name_of_a_dead_leader(fake_clock, caplog):
-    def start_worker(eligible):
-        worker = TokenWorker(group="job", sticky=True)
-        worker.eligible = lambda: eligible
-        worker.start(lambda: None)
-        fake_clock.advance(15)
-        return worker
-
-    leader = start_worker(eligible=True)
-    start_worker(eligible=False)
-    assert "the leader is" in caplog.messages[-1]
-    fake_clock.pause(leader)
-    fake_clock.advance(20)
-    assert "no longer leads" in caplog.messages[-1]
-    caplog.clear()
-    start_worker(eligible=True)
-    assert "the leader is" in caplog.text

@@ -1,17 +1,14 @@
 """`Group`, canceled runs and selective retries, for workers and schedulers alike, on a fake clock."""
 
 import asyncio
-import os
 import pickle
 import threading
 from datetime import datetime
-from itertools import pairwise
 
 import pytest
 
 from election import BadPolicy, Candidate, ElectionError
 from politics import Group, Retry, Scheduler, TokenWorker
-from politics.health.verdict import Severity
 from politics.runtime.outcome import CANCELED
 from tests.unit.politics.worker.test_extra_runs import ALL_KINDS, GROUP, ON_SCHEDULE, YESTERDAY, failing
 from tests.unit.politics.worker.test_extra_runs import start as start
@@ -20,12 +17,6 @@ from tests.unit.politics.worker.test_extra_runs import start as start
 @pytest.fixture
 def group(fake_store):
     return Group(GROUP, store=fake_store.link())
-
-
-@pytest.fixture
-def failures(caplog):
-    """Return a function that lists `attempt` and `final` of the `slot_failed` events."""
-    return lambda: [(log.attempt, log.final) for log in caplog.records if getattr(log, "event", "") == "slot_failed"]
 
 
 def endings(group):
@@ -62,24 +53,6 @@ def test_cancel_abandons_a_job_that_ignores_it(start, fake_clock, group):
     assert endings(group) == [("interrupted", CANCELED)]
     fake_clock.advance(30)
     assert len(runs) == len(group.history()) == 1
-
-
-@ALL_KINDS
-def test_cancel_waits_until_an_abandoned_job_has_returned(start, fake_clock, group):
-    returned = []
-    start(lambda _term: (fake_clock.wait(threading.Event(), 45), returned.append(True)))
-    fake_clock.advance(10)
-    with pytest.raises(TimeoutError, match=f"process {os.getpid()} "):
-        group.cancel(wait=0)
-    fake_clock.advance(15)
-    assert not group.cancel()  # the run is over
-    with pytest.raises(TimeoutError, match=f"process {os.getpid()} .* without the lease"):
-        group.cancel(wait=0)
-    assert Severity.CRITICAL in [problem.level for problem in group.status().problems if problem.reason == "stuck"]
-    fake_clock.advance(28)
-    assert returned
-    assert "stuck" not in [problem.reason for problem in group.status().problems]
-    assert not group.cancel(wait=0)
 
 
 @ALL_KINDS
@@ -137,30 +110,6 @@ def test_cancel_drops_a_pending_retry(start, fake_clock, group):
     assert endings(group)[-1] == ("skipped", CANCELED)
     fake_clock.advance(100)
     assert [term.attempt for term in runs] == [1, 1, 2]
-
-
-@ALL_KINDS
-def test_failures_say_which_attempt_is_the_last(start, fake_clock, failures):
-    times = []
-    start(lambda _term: (times.append(fake_clock.now()), 1 / 0), on_error=Retry(4, 4, max_backoff=4))
-    fake_clock.advance(50)
-    assert failures() == [(1, False), (2, False), (3, False), (4, False), (5, True)]
-    assert all(later - earlier < 8 for earlier, later in pairwise(times))
-
-
-@ALL_KINDS
-@pytest.mark.parametrize("policy", ["done", Retry(backoff=1, on=OSError), Retry(backoff=500)], ids=str)
-def test_failure_without_a_retry_is_final(start, fake_clock, failures, policy):
-    start(failing([]), on_error=policy)
-    fake_clock.advance(50)
-    assert failures() == [(1, True)]
-
-
-@ON_SCHEDULE
-def test_time_limit_is_retried_as_a_timeout(start, fake_clock, failures):
-    start(lambda term: (term.lost.wait(), term.check()), on_error=Retry(1, 1, on=[TimeoutError]), time_limit=2)
-    fake_clock.advance(50)
-    assert failures() == [(1, False), (2, True)]
 
 
 def test_retry_matches_subclasses_and_groups():

@@ -3,7 +3,7 @@
 import pickle
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from itertools import islice, pairwise
+from itertools import islice
 
 import pytest
 
@@ -50,29 +50,6 @@ def failing(runs):
 
 def millis(moment):
     return int(moment.timestamp() * 1000)
-
-
-@ALL_KINDS
-def test_retry_backs_off_and_gives_up(start, fake_clock, caplog):
-    runs, times = [], []
-    start(lambda term: (times.append(fake_clock.now()), failing(runs)(term)), on_error=Retry(retries=2, backoff=8))
-    fake_clock.advance(55)
-    assert [(term.attempt, term.takeover) for term in runs[1:]] == [(2, True), (3, True)]
-    assert len({term.iteration for term in runs}) == 1
-    first, second = (after - before for before, after in pairwise(times))
-    assert 4 <= first < 10
-    assert 8 <= second < 18
-    assert caplog.text.count("giving up") == 1
-    fake_clock.advance(11)
-    assert (runs[3].attempt, runs[3].iteration > runs[0].iteration) == (1, True)
-
-
-@ALL_KINDS
-def test_retry_never_delays_the_next_run(start, fake_clock):
-    runs = []
-    start(failing(runs), on_error=Retry(backoff=timedelta(minutes=10)))
-    fake_clock.advance(130)
-    assert [term.attempt for term in runs] == [1, 1, 1]
 
 
 @ALL_KINDS

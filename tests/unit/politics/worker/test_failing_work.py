@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from election import Event, LeadershipLost, LeasePolicy
+from election import LeadershipLost, LeasePolicy
 from election.events import EventKind
 from politics import Scheduler, StaticQueueWorker, Term, TokenWorker
 from politics.leading.async_lead import AsyncTerm, work_while_leading
@@ -102,60 +102,6 @@ def test_leader_loop_backs_off_when_it_loses_another_lease() -> None:
 
 INTERVAL = 10
 """Seconds between runs. It is short because idle workers poll, so every fake second costs CPU time."""
-
-
-class Printer(TokenWorker):
-    """Records the slots that it runs. Some instances always fail."""
-
-    group, iteration_length = "printer", INTERVAL
-
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        self.broken = False
-        self.runs: list[int] = []
-
-    def perform(self, term: Term) -> None:
-        self.runs.append(term.iteration)
-        if self.broken:
-            raise BrokenPipeError("nobody reads it")
-
-
-@pytest.mark.parametrize("sticky", [True, False])
-@pytest.mark.parametrize("on_error", ["done", "retry"])
-def test_failing_worker_yields_to_others_without_losing_a_slot(
-    two_workers: TwoWorkers, fake_clock: WorkerClock, sticky: bool, on_error: str
-) -> None:
-    first, second = two_workers(Printer, sticky=sticky, on_error=on_error)
-    first.broken = True
-    fake_clock.advance(10 * INTERVAL)
-    assert len(first.runs) <= 4
-    fake_clock.advance(50 * INTERVAL)
-    assert len(first.runs) <= 4
-    done = sorted({*first.runs, *second.runs})
-    assert done == list(range(1, done[-1] + 1))
-    assert done[-1] >= 60
-    second.stop()
-    first.broken = False
-    fake_clock.advance(2 * INTERVAL + 10)
-    assert first.runs[-1] > second.runs[-1]
-
-
-def test_lone_failing_worker_keeps_running(fake_clock: WorkerClock) -> None:
-    terms: list[Event] = []
-    worker = Printer(sticky=True, on_event=lambda event: event.kind is EventKind.ELECTED and terms.append(event))
-    worker.broken = True
-    worker.start()
-    fake_clock.advance(60 * INTERVAL - 1)
-    assert worker.runs == list(range(1, 61))
-    assert len(terms) == 5
-
-
-def test_each_slot_runs_once_when_all_workers_fail(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
-    first, second = two_workers(Printer, sticky=True)
-    first.broken = second.broken = True
-    fake_clock.advance(60 * INTERVAL - 1)
-    assert sorted(first.runs + second.runs) == list(range(1, 61))
-    assert min(len(first.runs), len(second.runs)) > 5
 
 
 def test_failing_scheduled_job_moves_to_another_process(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:

@@ -2,12 +2,11 @@
 
 import asyncio
 import os
-import sys
 
 import pytest
 
-from election import BadPolicy, StoreUnavailable, ask_to_resign
-from politics import Retry, Scheduler, StaticQueueWorker, TokenWorker
+from election import BadPolicy, StoreUnavailable
+from politics import Scheduler, StaticQueueWorker, TokenWorker
 from politics.worker.priority import BID, read_bid
 
 KINDS = {"slots": {"iteration_length": 60}, "sticky": {"iteration_length": 60, "sticky": True}}
@@ -95,35 +94,6 @@ def test_preferred_worker_takes_over_after_a_failure_on_the_standby(start, fake_
     start(recorder(runs, "preferred"), leader_priority=1)
     fake_clock.advance(120)
     assert runs == ["plain", "preferred", "preferred"]
-
-
-def test_preferred_worker_that_exits_and_restarts_leaves_the_retry_to_the_standby(fake_clock):
-    runs, options = [], {"group": "a", "iteration_length": 600, "sticky": True, "on_error": Retry(3, backoff=120)}
-    preferred = TokenWorker(**options, leader_priority=1)
-    for second in range(300):
-        if not preferred.running:
-            preferred = TokenWorker(**options, leader_priority=1)
-            if runs:
-                fake_clock.advance(5)  # the restart
-            preferred.start(lambda: runs.append("preferred") or sys.exit(1))
-        fake_clock.advance(1)
-        if second == 0:
-            TokenWorker(**options).start(lambda: runs.append("plain"))
-    assert runs[-1] == "plain"
-    assert runs.count("preferred") <= 1
-
-
-def test_resign_moves_the_lease_off_a_preferred_worker_for_one_ttl(fake_clock, fake_store):
-    preferred, plain = TokenWorker(group="a", leader_priority=1), TokenWorker(group="a")
-    for worker in (preferred, plain):
-        worker.start(lambda _term: None)
-    fake_clock.advance(130)
-    assert preferred.is_leader
-    ask_to_resign(fake_store.link(), "a")
-    fake_clock.advance(5)
-    assert plain.is_leader
-    fake_clock.advance(10)
-    assert preferred.is_leader  # long before the slot ends
 
 
 @pytest.mark.parametrize("bid", [None, 5, "57", [5], [5, 8], [101, 7], [-1, 7], ["5", 7], {"5": 7}], ids=repr)

@@ -1,0 +1,444 @@
+"""A `TokenWorker`'s terms: when it takes the lease, when it keeps it, and when it makes way for others."""
+
+import json
+import logging
+import sys
+from itertools import pairwise
+from typing import Any
+from unittest.mock import create_autospec
+
+import pytest
+
+from election import Event, ask_to_resign, look
+from election.events import EventKind
+from election.record import State
+from election.testing import Fault
+from politics import Retry, ShardWorker, StaticQueueWorker, Term, TokenWorker, run_history
+from politics.testing import Rehearsal, TwoWorkers, WorkerClock
+from politics.worker.campaign import Announcer
+from tests.support.observed_worker import GROUP, ObservedWorker, fail, wait_until_stopped
+
+# One term.
+
+
+def test_hooks_surround_the_job_and_on_lost_follows_the_release(fake_clock, fake_store):
+    calls = []
+
+    def note(name):
+        return lambda term: calls.append((name, term.iteration, look(fake_store.link(), GROUP).state))
+
+    worker = ObservedWorker()
+    worker.on_elected = note("on_elected")
+    worker.on_lost = note("on_lost")
+    worker.begin(note("job"))
+    fake_clock.advance(11)
+    assert calls[:3] == [("on_elected", 1, State.HELD), ("job", 1, State.HELD), ("on_lost", 1, State.OPEN)]
+
+
+@pytest.mark.parametrize(("sticky", "terms"), [(True, 1), (False, 3)])
+def test_only_a_sticky_leader_keeps_its_term(fake_clock, sticky, terms):
+    worker = ObservedWorker(sticky=sticky).begin()
+    fake_clock.advance(25)
+    assert worker.iterations == [1, 2, 3]
+    assert len({term.fence for term in worker.terms}) == terms
+
+
+def test_term_that_ends_with_its_iteration_is_routine(fake_clock, logged):
+    ObservedWorker().begin()
+    fake_clock.advance(11)
+    (ended,) = logged("ended")
+    assert (ended.reason, ended.levelno) == ("the slot is over", logging.DEBUG)
+    assert ended.seconds == pytest.approx(10, abs=0.1)
+    assert [record.slot for record in logged("elected")] == [1, 2]
+
+
+def test_log_says_when_a_worker_starts_and_stops(fake_clock, logged, caplog):
+    worker = ObservedWorker().begin()
+    fake_clock.advance(1)
+    worker.stop()
+    assert "every 10 s" in caplog.text
+    assert "stopped" in caplog.messages[-1]
+    (ended,) = logged("ended")
+    assert ended.levelno == logging.INFO
+
+
+@pytest.mark.parametrize("options", [{}, {"schedule": "*/10 * * * * *"}], ids=["slot", "tick"])
+@pytest.mark.parametrize("on_failover", ["rerun", "skip"])
+def test_takeover_that_lands_after_a_timeout_keeps_its_assignment(fake_clock, fake_store, options, on_failover):
+    """The record then shows a run in progress, which must not be taken for another leader's."""
+    first = ObservedWorker(**options).begin()
+    fake_clock.advance(1)
+    first.stop()
+    link = fake_store.link()
+    second = ObservedWorker(store=link, on_failover=on_failover, **options).begin()
+    second.is_eligible = False
+    fake_clock.advance(10)
+    link.fail(Fault.UNANSWERED)
+    second.is_eligible = True
+    fake_clock.advance(5)
+    assert [(term.takeover, term.attempt) for term in second.terms] == [(False, 1)]
+
+
+def test_late_takeover_runs_the_iteration_that_it_has_recorded(fake_clock, fake_store):
+    first = ObservedWorker(iteration_length=2).begin()
+    fake_clock.advance(1)
+    link = fake_store.link()
+    second = ObservedWorker(store=link, iteration_length=2).begin()
+    first.stop()
+    second.is_eligible = False
+    fake_clock.advance(2)
+    link.fail(Fault.UNANSWERED)
+    link.before = lambda _method: setattr(link, "cut", look(fake_store.link(), GROUP).state is State.HELD)
+    second.is_eligible = True
+    fake_clock.advance(2)  # the next iteration becomes due before the worker learns that it leads
+    link.before = lambda _method: None
+    link.cut = False
+    fake_clock.advance(4)
+    assert second.iterations[0] == 2
+
+
+def test_standby_reruns_the_iteration_of_a_crashed_leader_and_records_the_crash(fake_clock, fake_store):
+    first = ObservedWorker(iteration_length=60).begin(wait_until_stopped)
+    second = ObservedWorker(iteration_length=60).begin()
+    fake_clock.advance(1)
+    fake_clock.pause(first)
+    fake_clock.advance(15)
+    assert [(term.iteration, term.takeover) for term in second.terms] == [(1, True)]
+    history = run_history(GROUP, store=fake_store.link())
+    assert [(run.outcome, run.attempt) for run in history] == [("done", 2), ("interrupted", 1)]
+
+
+@pytest.mark.parametrize(("finish_on_stop", "end"), [(True, "slot_done"), (False, "slot_interrupted")])
+def test_shutdown_waits_for_the_job_only_with_finish_on_stop(fake_clock, finish_on_stop, end):
+    worker = ObservedWorker(finish_on_stop=finish_on_stop).begin(lambda term: (term.lost.wait(3), term.check()))
+    fake_clock.advance(1)
+    worker.stop()
+    assert worker.run_events == ["slot_started", end]
+
+
+def test_job_that_exits_stops_the_worker(fake_clock):
+    worker = ObservedWorker().begin(lambda _term: sys.exit(3))
+    fake_clock.advance(1)
+    assert not worker.running
+
+
+def test_on_elected_that_exits_counts_as_an_attempt(fake_clock, fake_store):
+    first = ObservedWorker()
+    first.on_elected = lambda _term: sys.exit(3)
+    first.begin()
+    fake_clock.advance(1)
+    assert (first.running, first.terms) == (False, [])
+    assert [run.outcome for run in run_history(GROUP, store=fake_store.link())] == ["failed"]
+    second = ObservedWorker().begin()
+    fake_clock.advance(3)
+    assert [(term.iteration, term.attempt) for term in second.terms] == [(1, 2)]
+
+
+def test_warning_of_a_slow_job_names_its_line(fake_clock, logged):
+    ObservedWorker().begin(wait_until_stopped)
+    fake_clock.advance(11)
+    assert "wait_until_stopped" in logged("slot_overdue")[0].getMessage()
+
+
+def announce(worker, peers=()):
+    """Give a worker that has not had a turn yet a stand-in for mDNS, which is off on a fake clock."""
+    announcer = create_autospec(Announcer, instance=True)
+    announcer.peers.return_value = peers
+    worker._run.announcer = announcer
+    return announcer
+
+
+def test_worker_announces_itself_and_its_term(fake_clock):
+    worker = ObservedWorker().begin()
+    announcer = announce(worker)
+    fake_clock.advance(1)
+    announcer.join.assert_called_once()
+    assert announcer.set_term.call_args.args[0].fence == worker.terms[0].fence
+    worker.stop()
+    announcer.set_term.assert_called_with(None)
+    announcer.leave.assert_called_once()
+
+
+# Eligibility.
+
+
+def test_sticky_leader_steps_down_when_it_is_no_longer_eligible(fake_clock, logged):
+    first = ObservedWorker(sticky=True).begin()
+    second = ObservedWorker(sticky=True).begin()
+    fake_clock.advance(5)
+    first.is_eligible = False
+    fake_clock.advance(10)
+    assert (first.iterations, second.iterations) == ([1], [2])
+    assert [record.reason for record in logged("ended")] == ["not eligible any more"]
+
+
+def test_eligible_that_raises_means_no_and_is_logged_once_per_outage(fake_clock, own_log):
+    worker = ObservedWorker().begin()
+    for _ in range(2):
+        worker.eligible = lambda: 1 / 0
+        fake_clock.advance(11)
+        assert not worker.is_leader
+        del worker.eligible
+        fake_clock.advance(5)
+        assert worker.is_leader
+    assert len([record for record in own_log.records if record.exc_info]) == 2
+
+
+def test_eligible_that_exits_stops_the_worker(fake_clock):
+    worker = ObservedWorker().begin()
+    worker.eligible = sys.exit
+    fake_clock.advance(1)
+    assert not worker.running
+
+
+def test_standby_does_not_end_on_the_name_of_a_dead_leader(fake_clock, caplog):
+    caplog.set_level(logging.INFO)
+
+    def start_worker(eligible):
+        worker = TokenWorker(group="job", sticky=True)
+        worker.eligible = lambda: eligible
+        worker.start(lambda: None)
+        fake_clock.advance(15)
+        return worker
+
+    leader = start_worker(eligible=True)
+    start_worker(eligible=False)
+    assert "the leader is" in caplog.messages[-1]
+    fake_clock.pause(leader)
+    fake_clock.advance(20)
+    assert "no longer leads" in caplog.messages[-1]
+    caplog.clear()
+    start_worker(eligible=True)
+    assert "the leader is" in caplog.text
+
+
+# Making way for other workers.
+
+
+@pytest.mark.parametrize("standby", [None, "announced", "has led"])
+def test_leader_lets_a_standby_poll_first_but_a_lone_one_does_not_wait(fake_clock, standby):
+    if standby == "has led":
+        earlier = ObservedWorker().begin()
+    worker = ObservedWorker().begin()
+    announce(worker, ["standby"] if standby == "announced" else [])
+    fake_clock.advance(4)
+    if standby == "has led":
+        earlier.stop()
+    fake_clock.advance(6.1)
+    assert (2 in worker.iterations) == (standby is None)
+    fake_clock.advance(3)
+    assert 2 in worker.iterations
+
+
+def test_resign_hands_the_lease_to_a_standby_that_the_leader_has_never_seen(fake_clock, fake_store):
+    ObservedWorker(sticky=True).begin()
+    second = ObservedWorker(sticky=True).begin()
+    fake_clock.advance(1)
+    ask_to_resign(fake_store.link(), GROUP)
+    fake_clock.advance(5)
+    assert second.is_leader
+
+
+@pytest.mark.parametrize("sticky", [True, False])
+def test_preferred_worker_takes_over_between_runs_and_keeps_the_job(fake_clock, logged, sticky):
+    plain = ObservedWorker(sticky=sticky, iteration_length=20, lease_ttl=4).begin()
+    fake_clock.advance(1)
+    preferred = ObservedWorker(sticky=sticky, iteration_length=20, lease_ttl=4, leader_priority=1).begin()
+    fake_clock.advance(15)
+    assert preferred.is_leader
+    assert logged("ended")[0].reason == "a preferred worker is available"
+    fake_clock.advance(30)
+    assert (plain.iterations, preferred.iterations) == ([1], [2, 3])
+    assert preferred.started_at[1] - preferred.started_at[0] == pytest.approx(20, abs=0.05)
+
+
+@pytest.mark.parametrize("broken", ["job", "on_elected"])
+def test_preferred_worker_that_fails_loses_its_preference(fake_clock, broken):
+    preferred = ObservedWorker(leader_priority=1, sticky=True)
+    if broken == "job":
+        preferred.begin(fail)
+    else:
+        preferred.on_elected = fail
+        preferred.begin()
+    plain = ObservedWorker(sticky=True).begin()
+    fake_clock.advance(45)
+    assert plain.iterations[-1] == 5
+
+
+def test_preferred_worker_that_exits_and_restarts_leaves_the_retry_to_the_standby(fake_clock):
+    runs, options = [], {"group": "a", "iteration_length": 600, "sticky": True, "on_error": Retry(3, backoff=120)}
+    preferred = TokenWorker(**options, leader_priority=1)
+    for second in range(300):
+        if not preferred.running:
+            preferred = TokenWorker(**options, leader_priority=1)
+            if runs:
+                fake_clock.advance(5)  # the restart
+            preferred.start(lambda: runs.append("preferred") or sys.exit(1))
+        fake_clock.advance(1)
+        if second == 0:
+            TokenWorker(**options).start(lambda: runs.append("plain"))
+    assert runs[-1] == "plain"
+    assert runs.count("preferred") <= 1
+
+
+def test_resign_moves_the_lease_off_a_preferred_worker_for_one_ttl(fake_clock, fake_store):
+    preferred, plain = TokenWorker(group="a", leader_priority=1), TokenWorker(group="a")
+    for worker in (preferred, plain):
+        worker.start(lambda _term: None)
+    fake_clock.advance(130)
+    assert preferred.is_leader
+    ask_to_resign(fake_store.link(), "a")
+    fake_clock.advance(5)
+    assert plain.is_leader
+    fake_clock.advance(10)
+    assert preferred.is_leader  # long before the slot ends
+
+
+# A job that fails.
+
+
+@pytest.mark.parametrize(("peers", "failures"), [(["standby"], 3), ([], 4)])
+def test_failing_leader_yields_sooner_if_it_knows_of_a_standby(fake_clock, logged, peers, failures):
+    worker = ObservedWorker(sticky=True).begin(fail)
+    announce(worker, peers)
+    fake_clock.advance(31)
+    assert f"failed {failures} times" in logged("ended")[0].reason
+
+
+def test_endless_retries_back_off(fake_clock, logged):
+    worker = ObservedWorker(on_error="retry", iteration_length=60).begin(fail)
+    fake_clock.advance(30)
+    pauses = [later - earlier for earlier, later in pairwise(worker.started_at)]
+    assert pauses[-1] > 4 * pauses[0] > 0
+    assert {record.reason for record in logged("ended")} == {"the work failed"}
+
+
+INTERVAL = 10
+
+
+class Printer(TokenWorker):
+    """Records the slots that it runs. Some instances always fail."""
+
+    group, iteration_length = "printer", INTERVAL
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.broken = False
+        self.runs: list[int] = []
+
+    def perform(self, term: Term) -> None:
+        self.runs.append(term.iteration)
+        if self.broken:
+            raise BrokenPipeError("nobody reads it")
+
+
+@pytest.mark.parametrize("sticky", [True, False])
+@pytest.mark.parametrize("on_error", ["done", "retry"])
+def test_failing_worker_yields_to_others_without_losing_a_slot(
+    two_workers: TwoWorkers, fake_clock: WorkerClock, sticky: bool, on_error: str
+) -> None:
+    first, second = two_workers(Printer, sticky=sticky, on_error=on_error)
+    first.broken = True
+    fake_clock.advance(10 * INTERVAL)
+    assert len(first.runs) <= 4
+    fake_clock.advance(50 * INTERVAL)
+    assert len(first.runs) <= 4
+    done = sorted({*first.runs, *second.runs})
+    assert done == list(range(1, done[-1] + 1))
+    assert done[-1] >= 60
+    second.stop()
+    first.broken = False
+    fake_clock.advance(2 * INTERVAL + 10)
+    assert first.runs[-1] > second.runs[-1]
+
+
+def test_lone_failing_worker_keeps_running(fake_clock: WorkerClock) -> None:
+    terms: list[Event] = []
+    worker = Printer(sticky=True, on_event=lambda event: event.kind is EventKind.ELECTED and terms.append(event))
+    worker.broken = True
+    worker.start()
+    fake_clock.advance(60 * INTERVAL - 1)
+    assert worker.runs == list(range(1, 61))
+    assert len(terms) == 5
+
+
+def test_each_slot_runs_once_when_all_workers_fail(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
+    first, second = two_workers(Printer, sticky=True)
+    first.broken = second.broken = True
+    fake_clock.advance(60 * INTERVAL - 1)
+    assert sorted(first.runs + second.runs) == list(range(1, 61))
+    assert min(len(first.runs), len(second.runs)) > 5
+
+
+# A worker whose hook raises leaves its lease to a healthy standby, and still runs the job if there is none.
+
+
+@pytest.mark.parametrize(("on_failover", "runs_here"), [("rerun", []), ("skip", [1])])
+def test_failed_hook_leaves_the_run_to_a_standby_unless_that_would_skip_it(fake_clock, logged, on_failover, runs_here):
+    broken = ObservedWorker(sticky=True, on_failover=on_failover)
+    broken.on_elected = fail
+    broken.begin()
+    healthy = ObservedWorker(sticky=True, on_failover=on_failover).begin()
+    fake_clock.advance(15)
+    assert broken.iterations == runs_here
+    assert broken.iterations + healthy.iterations == [1, 2]
+    assert logged("ended")[0].reason == "fail raised ValueError"
+
+
+def make(base, name, runs, *, broken, blocks=False, **options):
+    def hook(*_):
+        if broken:
+            raise OSError("no database")
+
+    def perform(*arguments):
+        runs.append(name)
+        if blocks:
+            arguments[-1].lost.wait()
+
+    attributes = {"perform": perform, "on_assigned" if base is ShardWorker else "on_elected": hook}
+    return type("Job", (base,), attributes)(group="job", **options)
+
+
+KINDS = [
+    (TokenWorker, {}),
+    (TokenWorker, {"sticky": True}),
+    (TokenWorker, {"sticky": True, "blocks": True}),
+    (TokenWorker, {"schedule": "* * * * *"}),
+    (ShardWorker, {"shards": 1, "blocks": True}),
+]
+
+
+@pytest.mark.parametrize(("base", "options"), KINDS)
+def test_standby_takes_over(fake_clock, base, options):
+    runs = []
+    broken = make(base, "broken", runs, broken=True, **options)
+    healthy = make(base, "healthy", runs, broken=False, **options)
+    broken.start()
+    fake_clock.advance(0.1)
+    healthy.start()
+    fake_clock.advance(200)
+    assert set(runs) == {"healthy"}
+
+
+@pytest.mark.parametrize(("base", "options"), [*KINDS, (StaticQueueWorker, {"buckets": 1})])
+def test_job_runs_if_the_hook_fails_everywhere(fake_clock, base, options):
+    runs = []
+    for name in "ab":
+        make(base, name, runs, broken=True, **options).start()
+    fake_clock.advance(170)
+    assert len(runs) == 1 if options.get("blocks") else len(runs) in (2, 3)
+
+
+@pytest.mark.parametrize("on_failover", ["rerun", "skip"])
+def test_failure_is_recorded_and_a_later_standby_takes_over(on_failover):
+    runs, options = [], {"sticky": True, "on_failover": on_failover}
+    with Rehearsal() as rehearsal:
+        broken = make(TokenWorker, "broken", runs, broken=True, **options)
+        broken.start()
+        rehearsal.clock.advance(170)
+        note = json.loads(broken._register.read("job").data)["note"]
+        assert (runs, note["failures"]) == (["broken"] * 3, 3)
+        assert "OSError" in note["error"]
+        make(TokenWorker, "healthy", runs, broken=False, **options).start()
+        rehearsal.clock.advance(180)
+    assert runs[-2:] == ["healthy"] * 2
