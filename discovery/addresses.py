@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from discovery import interfaces as system
 from election.clock import uptime
+from election.environment import read_variable
 
 Interface = IPv4Interface | IPv6Interface
 """A local address with its network."""
@@ -48,7 +49,7 @@ def configured_interfaces(given: Sequence[str] | None = None) -> list[str] | Non
     """Return the interface selectors in `given`, or else in `$POLITICS_INTERFACES`. None means all interfaces."""
     if given is not None:
         return list(given)
-    named = re.split(r"[\s,;]+", os.environ.get("POLITICS_INTERFACES", ""))
+    named = re.split(r"[\s,;]+", read_variable("POLITICS_INTERFACES"))
     return ["127.0.0.1" if selector == "localhost" else selector for selector in named if selector] or None
 
 

@@ -3,7 +3,6 @@
 import errno
 import logging
 import math
-import os
 import socket
 import threading
 from collections.abc import Callable, Sequence
@@ -33,6 +32,7 @@ from discovery.remote.protocol import MAX_MESSAGE, ConversationState, Role
 from discovery.remote.security import TLS, Access, client_tls
 from election.clock import uptime
 from election.durations import Duration, total_seconds
+from election.environment import read_variable
 from election.retries import LogThrottle
 from election.runtime.forks import call_after_fork
 
@@ -97,7 +97,7 @@ class Server:
         keep = total_seconds(keep, "keep", error=BadTime)
         silence = total_seconds(silence, "silence", error=BadTime)
         self._ports = range(port, port + 1)
-        if not (host or port or advertise) and (advertised := os.environ.get("POLITICS_ADVERTISE")):
+        if not (host or port or advertise) and (advertised := read_variable("POLITICS_ADVERTISE")):
             advertise, self._ports = parse_advertise(advertised)
         self._interfaces = None if host else configured_interfaces(interfaces)
         if self._interfaces and len(self._interfaces) == 1 and is_ip_address(self._interfaces[0]):
