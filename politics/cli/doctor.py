@@ -31,7 +31,7 @@ from politics.ops.doctor.network import check_network
 from politics.ops.overview.restarts import with_current_identity
 from politics.ops.overview.snapshot import PollCache
 from politics.peers.directory import GOODBYE_TIMEOUT_SECONDS, is_shared, listening
-from politics.peers.peer import DISCOVERY_SECONDS, Peer
+from politics.peers.peer import DISCOVERY_SECONDS, Peer, normalize_hostname
 from politics.settings import heartbeat, interfaces
 
 COLOURS = {Level.FINE: "green", Level.ADVICE: "yellow", Level.DANGER: "red"}
@@ -71,7 +71,9 @@ def doctor(
         reader = without_creating(register)
         peers = with_current_identity(peers, reader, PollCache(reader))
         before = probe.read_held_leases(reader, peers)
-        mdns_hosts, all_hosts = ({peer.host for peer in item} - {socket.gethostname()} for item in (discovered, peers))
+        this_host = normalize_hostname(socket.gethostname())
+        mdns_hosts = {peer.host for peer in discovered} - {this_host}
+        all_hosts = {peer.host for peer in peers} - {this_host}
         measured = network_probe.measure_network(
             address_of(register), len(mdns_hosts), len(all_hosts - mdns_hosts), services=remote_services
         )

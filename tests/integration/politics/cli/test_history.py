@@ -53,7 +53,7 @@ def test_crashed_and_stopped_runs_are_interrupted_and_forget_deletes_them(memcac
     ]
     assert runs[0]["pid"] == process.popen.pid
     assert runs[0]["fence"] > runs[1]["fence"]
-    assert runs[1]["host"] == socket.gethostname()
+    assert runs[1]["host"] == socket.gethostname()[:64]
     assert politics("forget", "crashing", "--yes", "--store", store).status == 0
     assert history("crashing", store) == []
 
