@@ -50,7 +50,7 @@ def test_check_is_critical_without_a_leader(make_stage: MakeStage, own_store: st
     (process,) = stage.start()
     stage.elected()
     group, where = stage.options["group"], ("--store", own_store)
-    leads = f"{os.uname().nodename}:{process.pid}"
+    leads = f"{os.uname().nodename[:64]}:{process.pid}"
     status, line = check(group, *where)
     assert (status, line) == check(*where)
     assert (status, line.startswith(f"OK - {group}: "), leads in line) == (0, True, True)
@@ -171,3 +171,35 @@ check.check(lambda: contextlib.nullcontext(Slow()), [])
     outcome = warm.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=DEADLINE, check=False)
     assert (outcome.returncode, outcome.stderr) == (3, "")
     assert "too many leases" in outcome.stdout
+
+
+UNLISTABLE = """
+import sys, threading
+from election import StoreUnavailable
+from election.stores.memory import MemoryRegister
+from politics.cli import app, check
+
+def hangs(*_):
+    threading.Event().wait()
+
+def fails(*_):
+    raise StoreUnavailable("timed out")
+
+works = MemoryRegister.read
+MemoryRegister.names = globals()[sys.argv[1]]
+MemoryRegister.read = globals()[sys.argv[2]]
+check.PING_AFTER_SECONDS = 0.0
+check.RECHECK_SECONDS = 2.0
+check.TIMEOUT_SECONDS = 3.0
+app(["status", "--check", "--store", "memory://"])
+"""
+
+
+@pytest.mark.parametrize("listing", ["hangs", "fails"])
+@pytest.mark.parametrize(("reading", "status"), [("works", 3), ("fails", 2)])
+def test_unfinished_listing_blames_the_store_only_if_reads_fail_too(listing: str, reading: str, status: int) -> None:
+    command = [sys.executable, "-c", UNLISTABLE, listing, reading]
+    env = os.environ | {"POLITICS_INTERFACES": "203.0.113.1"}
+    outcome = warm.run(command, env=env, capture_output=True, text=True, timeout=DEADLINE, check=False)
+    assert (outcome.returncode, outcome.stderr) == (status, "")
+    assert ("unreachable" in outcome.stdout) is (status == 2)
