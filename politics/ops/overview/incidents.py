@@ -1,6 +1,7 @@
 """Tracks open incidents, and those resolved in the last hour. An incident is a problem with its duration. Pure."""
 
 import bisect
+import re
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -12,6 +13,8 @@ MIN_INCIDENT_SECONDS = 3.0
 """Shorter incidents are not listed. A graceful handover takes less than this."""
 MAX_INCIDENTS = 200
 """The limit for open incidents, and separately for resolved ones."""
+QUOTING_KINDS = ("failed", "failing", "shards")
+"""The kinds whose text ends with a job's error or another cause. In the others, advice follows the first sentence."""
 
 Problems = Mapping[str, tuple[float | None, str]]
 """The problems found by one poll: kind -> (start time, or None if unknown; description)."""
@@ -51,6 +54,13 @@ def _cause(incident: Incident) -> tuple[str, str]:
     return incident.about, "failed" if incident.kind == "failing" else incident.kind
 
 
+def _without_advice(incident: Incident) -> str:
+    """Return what happened, but not what to do about it, which would mislead once the incident is resolved."""
+    if incident.kind in QUOTING_KINDS:
+        return incident.text
+    return re.split(r"(?<=\.) (?=[A-Z])", incident.text, maxsplit=1)[0]
+
+
 @dataclass(slots=True)
 class IncidentLog:
     """The incidents of one data source.
@@ -81,11 +91,12 @@ class IncidentLog:
         for kind, resolved in before.items():
             if kind not in problems and not resolved.minor and now - resolved.seen >= self.kinds[kind]:
                 resolved.until = now
+                resolved.text = _without_advice(resolved)
                 self._add_resolved(resolved)
 
-    def add(self, about: str, text: str, since: float, until: float) -> None:
+    def add(self, about: str, kind: str, text: str, since: float, until: float) -> None:
         """Add an incident that is already resolved."""
-        self._add_resolved(Incident(about, text, since, since, until))
+        self._add_resolved(Incident(about, text, since, since, until, kind=kind))
 
     def _add_resolved(self, incident: Incident) -> None:
         """Count a repeated incident instead of listing it again, so that one flaky job cannot push out the others."""

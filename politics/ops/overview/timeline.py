@@ -21,6 +21,8 @@ from politics.ops.overview.wording import is_handing_over, iso_tick, iso_time, l
 
 MAX_LEADERSHIPS = 100
 """The history limit per group."""
+SILENT_AFTER_LEASES = 2 / 3
+"""A leader that has not renewed for this part of its lease counts as silent; see `GroupHistory._close`."""
 INCIDENT_KINDS: dict[str, float] = dict.fromkeys(Reason, 0.0) | {
     **dict.fromkeys((Reason.STORE, Reason.STOPPED, Reason.UNREADABLE, Reason.SHARDS), MIN_INCIDENT_SECONDS),
     # After a restart of the store, workers need time to elect a leader and to announce the store's new identity.
@@ -149,16 +151,20 @@ class GroupHistory:
         return self.leaderships[-1]
 
     def _record_failover(self, last: Leadership, successor: str, since: float) -> None:
-        """Add the incident of a missed renewal. If the store was unreachable for us too, blame the store."""
-        before, during = self._row.lease, ""
+        """Add the incident of a missed renewal. Blame the store if it went down before the leader fell silent."""
+        before = self._row.lease
+        during = ""
         if before.unfinished:
             during = " during a run" if before.iteration is None else f" during iteration {before.iteration}"
-        cause = f"stopped responding{during}"
-        if 0 <= self._outage_started - last.renewed_at < last.ttl:
+        if 0 <= self._outage_started - last.renewed_at < SILENT_AFTER_LEASES * last.ttl:
+            kind = "unrenewed"
             cause = f"could not renew{during} because the store was unreachable"
+        else:
+            kind = "failover"
+            cause = f"stopped responding{during}"
         outcome = "was re-elected" if successor == last.leader else "took over"
         self._incidents.drop(self.group, Reason.LEADERLESS)
-        self._incidents.add(self.group, f"{last.leader} {cause}. {successor} {outcome}.", last.renewed_at, since)
+        self._incidents.add(self.group, kind, f"{last.leader} {cause}. {successor} {outcome}.", last.renewed_at, since)
 
     def _close(self, last: Leadership, since: float) -> None:
         """Decide how a leadership ended, given that a successor was elected at `since`.
@@ -170,7 +176,7 @@ class GroupHistory:
         last.over = True
         if since - (self._polled_at or since) >= last.ttl:
             last.until, last.end = last.renewed_at, UNSEEN
-        elif since - last.renewed_at >= 2 / 3 * last.ttl:
+        elif since - last.renewed_at >= SILENT_AFTER_LEASES * last.ttl:
             last.until, last.end = last.renewed_at, SILENT
         else:
             last.until, last.end = since, HANDED_OVER

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from election.record import State
+from politics.health.status import Process
 from politics.health.verdict import UNUSED_AFTER_SECONDS
 from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, IncidentLog
 from politics.ops.overview.timeline import MAX_LEADERSHIPS, GroupHistory, History
@@ -224,6 +225,38 @@ def test_missed_tick_is_not_resolved_by_finding_that_the_scheduler_has_stopped()
     stopped = idle_job("mailer", stopped=True)
     _, page = replay((9010, idle_job("mailer")), (9020, stopped), (9030, stopped))
     assert ([incident["kind"] for incident in page["wrong"]], page["past"]) == (["stopped"], [])
+
+
+def test_crash_and_later_store_outage_are_separate_incidents() -> None:
+    second = row(pid=2, since=NOON + 11, sign=NOON + 11)
+    crash = [(1, row()), (9, row()), (12, second)]
+    outage = [(13, silent()), (30, second), (32, row(pid=2, since=NOON + 31, sign=NOON + 31))]
+    _, page = replay(*crash, *outage)
+    counts = {incident["kind"]: incident.get("count", 1) for incident in page["past"]}
+    assert counts == {"failover": 1, "store": 1, "unrenewed": 1}
+
+
+def test_crash_shortly_before_a_store_outage_is_not_blamed_on_the_store() -> None:
+    successor = row(pid=2, since=NOON + 31, sign=NOON + 31)
+    _, page = replay((1, row()), (7, row()), (8, silent()), (30, row()), (32, successor))
+    assert {incident["kind"] for incident in page["past"]} == {"failover", "store"}
+
+
+def test_resolved_incident_gives_no_advice() -> None:
+    stuck = (1, row(abandoned_in=Process("web.example.com", 7)))
+    (while_open,) = texts(replay(stuck)[1]["wrong"])
+    (resolved,) = texts(replay(stuck, (2, row()))[1]["past"])
+    assert "Restart" in while_open
+    assert "Restart" not in resolved
+    assert "web.example.com:7" in resolved
+
+
+def test_resolved_failure_keeps_the_whole_error() -> None:
+    text = "The last run failed: OSError: No space. Disk 2 is full"
+    incidents = IncidentLog({"failed": 0.0})
+    incidents.update("mailer", {"failed": (None, text)}, NOON)
+    incidents.update("mailer", {}, NOON + 1)
+    assert texts(incidents.to_json(NOON + 1)["past"]) == [text]
 
 
 def test_repeated_incidents_are_counted_and_do_not_push_out_others() -> None:
