@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from election import Register, StoreUnavailable
+from election.record import MAX_HOST_LENGTH
 from election.runtime.process_tags import is_alive
 from politics.health.status import Process
 from politics.ops.overview.restarts import with_current_identity
@@ -79,7 +80,7 @@ def with_abandoned_job(row: Row) -> Row:
         return row
     is_alive_here = is_alive(job.pid, job.tag)
     if is_alive_here:
-        return replace(row, abandoned_in=Process(socket.gethostname(), job.pid))
+        return replace(row, abandoned_in=Process(socket.gethostname()[:MAX_HOST_LENGTH], job.pid))
     if is_alive_here is None:
         for peer in (*row.members, *row.processes):
             if peer.pid == job.pid and peer.id.endswith(job.tag):

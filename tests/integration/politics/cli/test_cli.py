@@ -242,7 +242,7 @@ def test_status_shows_live_and_dead_leaders(make_stage: MakeStage, old_store: st
     assert (unknown["group"], unknown["state"], unknown["leader"]) == ("nobody's", "unknown", None)
     status, said = call("status", group, *where)
     assert status == 0
-    assert re.search(rf"{group} running \d+ s \d+\.\d s 1 in \d+ \w+ {os.uname().nodename}:{process.pid}", said)
+    assert re.search(rf"{group} running \d+ s \d+\.\d s 1 in \d+ \w+ {os.uname().nodename[:64]}:{process.pid}", said)
     group = f"dead {group}"
     (process,) = stage.start(group=group, lease_ttl=0.5)
     stage.elected(group=group)
