@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from discovery.signals import SignalQueue
+from election.environment import read_variable, warn_about_literal_secret
 from election.stores.install_hints import install_command
 from politics.cli.common import ServersOption, StoreOption, bind_error_reason, out, store_address
 from politics.cli.jobs import require_extra
@@ -69,6 +70,8 @@ def dashboard(
         raise typer.BadParameter(
             f"The dashboard extra is missing ({exc}). Run: {install_command('dashboard')}"
         ) from exc
+    if token == os.environ.get("POLITICS_TOKEN"):
+        warn_about_literal_secret("POLITICS_TOKEN", token)
     if token and (len(token) < MIN_TOKEN_LENGTH or not token.isascii() or not token.isprintable()):
         raise typer.BadParameter(
             f"--token must have at least {MIN_TOKEN_LENGTH} ASCII characters. Generate one with: openssl rand -hex 16"
@@ -83,7 +86,7 @@ def dashboard(
             sources.group_poller(parts, stack, register, where, groups or []),
             sources.service_poller(parts, stack, register),
         ]
-        admin = _open_job_admin(database or os.environ.get("POLITICS_JOBS", ""), stack)
+        admin = _open_job_admin(database or read_variable("POLITICS_JOBS"), stack)
         if admin:
             pollers.append(sources.job_poller(parts, admin))
         page = Dashboard(parts, Actions(register, admin), token, name or [], register)
