@@ -2,9 +2,11 @@
 
 import contextlib
 import math
+import os
 import queue
 import signal
 import socket
+import threading
 from typing import Any
 
 from election.clock import uptime
@@ -12,6 +14,8 @@ from election.runtime.forks import call_after_fork
 
 _active_queues: list["SignalQueue"] = []
 """The queues that currently handle signals, outermost first."""
+_forking = threading.local()
+"""`blocked`: the signals that this thread has blocked for the duration of its fork."""
 
 
 class SignalQueue:
@@ -93,4 +97,17 @@ def _restore_after_fork() -> None:
         _active_queues.pop()._restore()
 
 
+def _block_signals() -> None:
+    """Keep signals pending in a new child until its handlers are restored. A pool may terminate it immediately."""
+    if handled := {number for active in _active_queues for number in active._signals}:
+        _forking.blocked = handled - signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+
+
+def _unblock_signals() -> None:
+    if blocked := vars(_forking).pop("blocked", None):
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
+
+
 call_after_fork(_restore_after_fork)
+if hasattr(os, "register_at_fork"):  # in the child, this hook runs after those of `call_after_fork`
+    os.register_at_fork(before=_block_signals, after_in_parent=_unblock_signals, after_in_child=_unblock_signals)

@@ -82,14 +82,12 @@ def test_forked_child_gets_the_previous_handlers() -> None:
     before = signal.signal(signal.SIGUSR1, signal.SIG_DFL)  # which terminates the process
     try:
         with SignalQueue(signal.SIGUSR1):
-            ready, notify = os.pipe()
             child = os.fork()
             if not child:
-                os.write(notify, b"!")
                 threading.Event().wait(DEADLINE)
                 os._exit(0)
-            os.read(ready, 1)  # the interpreter drops a signal that arrives while it forks
-            os.kill(child, signal.SIGUSR1)
+            os.kill(child, signal.SIGUSR1)  # usually before the child has run its fork hooks
+            assert signal.SIGUSR1 not in signal.pthread_sigmask(signal.SIG_BLOCK, ())
             _, status = os.waitpid(child, 0)
     finally:
         signal.signal(signal.SIGUSR1, before)
