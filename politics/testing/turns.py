@@ -7,6 +7,7 @@ These are real threads rather than greenlets because a user's job may run any co
 
 from __future__ import annotations
 
+import logging
 import math
 import threading
 import traceback
@@ -15,12 +16,16 @@ from typing import Any
 
 from election.durations import Duration, total_seconds
 from election.testing import FakeClock
-from politics.runtime.stack import frame_of
+from politics.runtime.stack import frame_of, package_of
 
 START_DATE = datetime(2030, 1, 1, tzinfo=UTC)
 """The fake date at the start of every test."""
 TURN_TIMEOUT_SECONDS = 30.0
 """Real time that one turn may take before the test fails with the thread's stack."""
+DEBUGGER_CHECK_SECONDS = 1.0
+"""How often a long turn is checked for a debugger, whose time does not count."""
+DEBUGGER_PACKAGES = {"bdb", "pdb", "_pydevd_bundle"}
+"""ipdb and pudb are built on the first, and the debuggers of PyCharm and VS Code on the last."""
 MIN_WAIT_SECONDS = 1e-6
 """The shortest fake wait. Without it, a loop that waits for 0 seconds would freeze the clock forever."""
 
@@ -70,7 +75,7 @@ class TurnThread(threading.Thread):
             TimeoutError: the thread is stuck. The message includes its stack.
         """
         self._turn.release()
-        if not self._yielded.acquire(timeout=TURN_TIMEOUT_SECONDS):
+        if not self._wait_for_end_of_turn():
             frame = frame_of(self.ident)
             raise TimeoutError(
                 f"{self.name} has run for {TURN_TIMEOUT_SECONDS:g} s of real time. Wait with term.lost.wait(seconds), "
@@ -79,10 +84,27 @@ class TurnThread(threading.Thread):
         if self._exited.is_set():
             super().join()
 
+    def _wait_for_end_of_turn(self) -> bool:
+        """Return False if the turn takes too long."""
+        remaining = TURN_TIMEOUT_SECONDS
+        while remaining > 0:
+            if self._yielded.acquire(timeout=DEBUGGER_CHECK_SECONDS):
+                return True
+            if not any(map(_is_in_debugger, threading.enumerate())):  # the job may be waiting for another thread
+                remaining -= DEBUGGER_CHECK_SECONDS
+        return False
+
     def end_turn(self) -> None:
         """Yield to the test's thread, and block until the next turn. Called from this thread."""
         self._yielded.release()
         self._turn.acquire()
+
+
+def _is_in_debugger(thread: threading.Thread) -> bool:
+    innermost = frame_of(thread.ident)
+    if innermost is None:
+        return False
+    return any(package_of(frame) in DEBUGGER_PACKAGES for frame, _ in traceback.walk_stack(innermost))
 
 
 class WorkerClock(FakeClock):
@@ -192,10 +214,19 @@ class WorkerClock(FakeClock):
         return thread
 
     def close(self) -> None:
-        """Make every waiting thread exit."""
+        """Make every waiting thread exit. Their workers would log that as a failure, so they are silenced."""
+
+        def is_from_other_thread(_record: logging.LogRecord) -> bool:
+            return not isinstance(threading.current_thread(), TurnThread)
+
         self.closed = True
-        while self.waiting:
-            self.waiting.pop().take_turn()
+        log = logging.getLogger("politics")
+        log.addFilter(is_from_other_thread)
+        try:
+            while self.waiting:
+                self.waiting.pop().take_turn()
+        finally:
+            log.removeFilter(is_from_other_thread)
 
 
 class TurnLock:

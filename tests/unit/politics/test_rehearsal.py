@@ -1,10 +1,14 @@
 """`politics.testing` and its pytest fixtures."""
 
 import asyncio
+import io
+import logging
+import pdb
 import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
@@ -260,6 +264,66 @@ def test_stuck_worker_fails_the_test_with_its_stack(fake_clock: WorkerClock) -> 
     end.set()
 
 
+@pytest.mark.parametrize("on_other_thread", [False, True])
+def test_time_in_a_debugger_does_not_count(fake_clock: WorkerClock, on_other_thread: bool) -> None:
+    at_prompt = threading.Event()
+    resume = threading.Event()
+    seconds_at_prompt = 0.0
+
+    def type_continue() -> str:
+        at_prompt.set()
+        resume.wait(DEADLINE)
+        return "continue\n"
+
+    def debug() -> None:
+        keyboard: Any = SimpleNamespace(readline=type_continue)
+        pdb.Pdb(stdin=keyboard, stdout=io.StringIO(), nosigint=True, readrc=False).runcall(lambda: None)
+
+    def debug_on_other_thread() -> None:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(debug).result()
+
+    def acquire_after_a_minute(timeout: float) -> bool:
+        """Time out without waiting, until a minute seems to have passed at the prompt."""
+        nonlocal seconds_at_prompt
+        assert at_prompt.wait(DEADLINE)
+        seconds_at_prompt += timeout
+        if seconds_at_prompt >= 60:
+            del thread._yielded.acquire
+            resume.set()
+        return False
+
+    kinds = list[EventKind]()
+    worker = Counter(on_event=lambda event: kinds.append(event.kind))
+    worker.start(debug_on_other_thread if on_other_thread else debug)
+    thread: Any = worker._run and worker._run.thread
+    thread._yielded.acquire = acquire_after_a_minute
+    fake_clock.advance(1)
+    assert EventKind.SLOT_DONE in kinds
+
+
+@pytest.mark.parametrize("kind", ["worker", "async", "scheduler", "shards", "buckets"])
+@pytest.mark.parametrize("job_seconds", [0, 600], ids=["idle", "in a job"])
+def test_end_of_a_test_logs_no_error(own_log: pytest.LogCaptureFixture, kind: str, job_seconds: int) -> None:
+    with Rehearsal() as test:
+
+        def job(*_: object) -> None:
+            test.clock.advance(job_seconds)
+
+        jobs = Scheduler("shop")
+        jobs.every(60, at_start=True)(job)
+        workers: dict[str, Any] = {
+            "worker": type("Job", (Counter,), {"perform": job}),
+            "async": AsyncCounter,
+            "scheduler": jobs,
+            "shards": type("Job", (ShardWorker,), {"group": "job", "shards": 2, "perform": job}),
+            "buckets": type("Job", (StaticQueueWorker,), {"group": "job", "buckets": 2, "perform": job}),
+        }
+        test.two_workers(workers[kind])
+        test.clock.advance(5)
+    assert [record.getMessage() for record in own_log.records if record.levelno >= logging.ERROR] == []
+
+
 def test_clock_rejects_past_dates_and_endless_waits(fake_clock: WorkerClock) -> None:
     fake_clock.advance(60)
     assert fake_clock.date == datetime(2030, 1, 1, 0, 1, tzinfo=UTC)
@@ -291,7 +355,7 @@ def test_documented_examples_pass_in_a_fresh_pytest(tmp_path: Path) -> None:
     # A separate base directory, because concurrent pytest runs race to clean up the shared one.
     command = [sys.executable, "-m", "pytest", "-W", "error", "--basetemp", tmp_path / "temp", tmp_path]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
-    assert "5 passed" in done.stdout, done.stdout + done.stderr
+    assert "6 passed" in done.stdout, done.stdout + done.stderr
 
 
 def test_plugin_has_the_documented_name(request: pytest.FixtureRequest) -> None:
