@@ -9,7 +9,7 @@ PERMISSION_HINT = (
 )
 LOCKED = (
     f"locked by another transaction for {LOCK_TIMEOUT_SECONDS:g} s. "
-    "End that transaction or, if it is yours, pass its connection as on=",
+    "End that transaction or, if it is yours, pass it as on=connection",
     False,
 )
 DISK_FULL = "the disk is full. Free some space", False

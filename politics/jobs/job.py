@@ -244,7 +244,7 @@ class Job:
         try:
             record()
         except StoreUnavailable as error:
-            if error.permanent:  # e.g. the user's own transaction has locked the file
+            if error.permanent:
                 raise
             retrying(
                 SystemClock(),

@@ -15,24 +15,18 @@ from sqlalchemy import URL, Connection, create_engine
 from sqlalchemy.engine import Dialect
 from sqlalchemy.pool import NullPool
 
-from election.errors import StoreUnavailable
 from election.fence import full_fsync
 from election.runtime.forks import ProcessLocal
 from election.stores.connection_holder import ConnectionHolder
 from election.stores.sqlite.files import enable_full_sync, file_id
 from election.stores.sqlite.forks import close_before_fork
-from politics.jobs.self_deadlock import caller_has_open_transaction
 from politics.jobs.tables import metadata
 
-DEADLOCK_CHECK_SECONDS = 0.5
-"""How long to wait for the write lock before checking whether this thread holds it."""
+BUSY_TIMEOUT_SECONDS = 0.5
+"""How long one statement waits for the write lock. `Database` then retries it."""
 WAL_POLL_SECONDS = 0.01
 MAX_WAL_BYTES = 1 << 22
 """The approximate size limit of the write-ahead log. SQLite attempts its own checkpoint slightly earlier."""
-SELF_DEADLOCK_HINT = (
-    "this thread has its own write transaction on the file and would wait for itself. Pass that connection, "
-    "as in put(…, on=connection), or end the transaction first"
-)
 MONOTONIC_FUNCTION = "politics_steady"
 """The SQL function that reads the monotonic clock. It is a function, not a parameter, so that it runs after SQLite has
 taken the write lock. With an earlier reading, the newest leases would appear to start in the future, and would be
@@ -108,9 +102,6 @@ class SQLiteFile:
 
         Retries briefly while another writer holds the lock. SQLite's own busy handler sleeps for at least 1 ms, which
         is ten times as long as a typical lock is held.
-
-        Raises:
-            StoreUnavailable: this thread holds the lock through another connection.
         """
         started_at, pause = 0.0, 0.00001  # sleeps for about 60 µs in practice
         while True:
@@ -119,9 +110,7 @@ class SQLiteFile:
             except sqlite3.OperationalError as error:
                 if not self.is_conflict(error):
                     raise
-                if started_at and time.monotonic() - started_at > DEADLOCK_CHECK_SECONDS:
-                    if caller_has_open_transaction(self.path):
-                        raise StoreUnavailable(f"{self.path}: {SELF_DEADLOCK_HINT}", permanent=True) from error
+                if started_at and time.monotonic() - started_at > BUSY_TIMEOUT_SECONDS:
                     raise
             started_at = started_at or time.monotonic()
             time.sleep(pause)

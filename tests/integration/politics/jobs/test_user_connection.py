@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.engine import make_url
 from sqlalchemy.ext.asyncio import AsyncSession
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
 
 from election import StoreUnavailable
@@ -67,9 +67,15 @@ def test_first_put_creates_the_tables_in_the_users_transaction(tmp_path: Path) -
         assert drained(queue) == ["kept"]
 
 
+@pytest.fixture
+def short_lock_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("politics.jobs.database.LOCK_TIMEOUT_SECONDS", 0.1)
+
+
+@pytest.mark.usefixtures("short_lock_timeout")
 def test_self_deadlock_on_complete_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     url = f"sqlite:///{tmp_path}/shop.db"
-    with Queue(url) as queue, create_engine(url, poolclass=NullPool).begin() as connection:
+    with Queue(url, lease=1) as queue, create_engine(url, poolclass=NullPool).begin() as connection:
         queue.put("a job")
         with taken(queue):
             connection.execute(text("CREATE TABLE orders (id INTEGER)"))
@@ -107,35 +113,18 @@ def test_connection_to_another_database_is_rejected(empty: str) -> None:
         assert drained(queue) == ["found"]
 
 
-class Shop:
-    """An application that keeps its session in an attribute."""
-
-    def __init__(self, session: Session) -> None:
-        self.session = session
-
-    def order(self, queue: Queue) -> None:
-        self.session.execute(text("INSERT INTO orders VALUES (1)"))
-        queue.put("an order")
-
-
-SESSION = scoped_session(sessionmaker())
-"""A thread-local session, as in web frameworks."""
-
-
-def test_self_deadlock_on_put_is_detected(tmp_path: Path) -> None:
-    engine = create_engine(f"sqlite:///{tmp_path}/shop.db", poolclass=NullPool)
-    with Queue(f"sqlite:///{tmp_path}/shop.db") as queue, engine.begin() as connection:
-        connection.execute(text("CREATE TABLE orders (id INTEGER)"))
-    SESSION.configure(bind=engine)
-    SESSION.execute(text("INSERT INTO orders VALUES (1)"))
-    with pytest.raises(StoreUnavailable, match="on=connection"):
-        queue.put("an order")
-    SESSION.remove()
-    shop = [Shop(Session(engine))]
-    with pytest.raises(StoreUnavailable, match="on=connection"):
-        shop[0].order(queue)
-    shop[0].session.close()
-    assert queue.put("an order") == 1
+@pytest.mark.usefixtures("short_lock_timeout")
+def test_self_deadlock_on_put_names_the_fix(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/shop.db"
+    with Queue(url) as queue:
+        queue.put("before")
+        with create_engine(url, poolclass=NullPool).begin() as connection:
+            connection.execute(text("CREATE TABLE orders (id INTEGER)"))
+            connection.execute(text("INSERT INTO orders VALUES (1)"))
+            with pytest.raises(StoreUnavailable, match="on=connection"):
+                queue.put("blocked")
+        queue.put("after")
+        assert drained(queue) == ["before", "after"]
 
 
 def test_object_that_is_not_a_connection_is_rejected(tmp_path: Path) -> None:
