@@ -11,6 +11,20 @@ log = logging.getLogger("politics")
 EXIT_SECONDS = 10.0
 """The time to release leases and exit, after the jobs have had their grace period."""
 MAX_EXTENSION_SECONDS = 365 * 24 * 3600
+OWNER_VARIABLE = "_POLITICS_NOTIFY_OWNER"
+"""Tells child processes which process speaks for the service, as `PID:ADDRESS`."""
+
+
+def _claim(address: str) -> bool:
+    """Claim the notification socket for this process. Return False if one of its ancestors has claimed it.
+
+    `$NOTIFY_SOCKET` stays set, because the application may send notifications of its own.
+    """
+    owner, _, claimed_address = os.environ.get(OWNER_VARIABLE, "").partition(":")
+    if claimed_address == address:
+        return owner == str(os.getpid())
+    os.environ[OWNER_VARIABLE] = f"{os.getpid()}:{address}"
+    return True
 
 
 class ServiceManager:
@@ -19,6 +33,8 @@ class ServiceManager:
     A process is ready once its workers are campaigning, because a standby is healthy too. Watchdog pings come from the
     thread that waits for signals, so they detect a stalled interpreter but not a hung job. Use the metrics for that.
 
+    The descendants of a process that has a client stay silent: systemd would take their shutdown for the service's.
+
     Args:
         address: a path, or an abstract name that starts with `@`. Empty if there is no service manager.
         watchdog: the watchdog timeout in seconds, or 0 if it is disabled.
@@ -26,6 +42,8 @@ class ServiceManager:
     """
 
     def __init__(self, address: str, watchdog: float, pid: int) -> None:
+        if address and not _claim(address):
+            address = ""
         self._address = "\0" + address[1:] if address.startswith("@") else address
         self._error_level = logging.WARNING  # only for the first error
         self.period = watchdog / 2 if address and watchdog > 0 and pid in (0, os.getpid(), os.getppid()) else math.inf
