@@ -199,6 +199,39 @@ ADAPTER_OF = {
     "starlette": "politics/ops/dashboard/app.py",
     "uvicorn": "politics/ops/dashboard/server.py",
 }
+# We are a guest in the application's process. Only these files may inspect frames, bytecode, the heap or /proc.
+# Remove entries, but do not add any: state a limit in the manual instead.
+INTROSPECTING = {
+    "discovery/addresses.py",
+    "discovery/registry/health.py",
+    "discovery/registry/lending/journal.py",
+    "discovery/remote/handler.py",
+    "election/crash_marks.py",
+    "election/locks/lock.py",
+    "election/locks/with_blocks.py",
+    "election/runtime/greenlets.py",
+    "election/runtime/process_tags.py",
+    "election/stores/sqlite/presence.py",
+    "politics/_compat/subclasses.py",
+    "politics/ops/command/process_group.py",
+    "politics/ops/command/watchdog.py",
+    "politics/ops/doctor/probe.py",
+    "politics/runtime/child_processes.py",
+    "politics/runtime/event_loop.py",
+    "politics/runtime/process_tree.py",
+    "politics/runtime/stack.py",
+    "politics/runtime/time_limits.py",
+    "politics/runtime/validation.py",
+    "politics/sharing/feeds/items.py",
+    "politics/sharing/feeds/loop_exit.py",
+    "politics/sharing/feeds/partial_line.py",
+    "politics/testing/turns.py",
+}
+INTROSPECTION_NAME = re.compile(
+    r"_getframe\w*|_current_frames|currentframe|getouterframes|(walk|extract|format|print)_stack"
+    r"|(tb|gi|cr|ag|gr)_frame|f_(back|locals|globals|code)|__code__|co_(code|names)"
+    r"|get_(objects|referrers|referents)|getrefcount"
+)
 
 pytestmark = pytest.mark.xdist_group("architecture")  # parse the modules only once
 
@@ -322,6 +355,22 @@ def test_each_library_is_imported_only_by_its_adapter():
 def test_product_does_not_import_test_fakes():
     product = [module for module in MODULES if "testing" not in module.as_posix() and module.stem != "pytest_plugin"]
     assert [str(module) for module in product if any("testing" in name for name in imports(module))] == []
+
+
+def is_introspection(node):
+    match node:
+        case ast.Attribute(value=ast.Name(id="inspect"), attr="stack" | "trace"):
+            return True
+        case ast.Attribute(attr=name) | ast.alias(name=name):
+            return INTROSPECTION_NAME.fullmatch(name) is not None
+        case ast.Constant(value=str(text)):
+            return text == "/proc" or text.startswith("/proc/")
+    return False
+
+
+def test_exactly_the_listed_files_use_introspection():
+    found = {module.as_posix() for module in MODULES if any(map(is_introspection, ast.walk(tree(module))))}
+    assert found == INTROSPECTING
 
 
 def test_every_module_has_a_docstring():
