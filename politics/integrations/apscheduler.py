@@ -67,6 +67,8 @@ CLOCK_RECHECK_SECONDS = 0.001
 """The delay before rechecking whether all system clocks have reached the current second."""
 CLOCK_LAG_WARNING_SECONDS = 60.0
 """How far our clock may lag behind the submitted time before we log a warning."""
+FIRST_ELECTION_LEASES = 2
+"""The most that the first election adds to a misfire grace time. It takes one lease; a longer wait is an outage."""
 
 
 class FirstElection:
@@ -75,8 +77,9 @@ class FirstElection:
     If another process leads in the meantime, the first term is a failover, and the usual misfire rules apply.
     """
 
-    def __init__(self) -> None:
-        self._started_at = datetime.now(UTC)
+    def __init__(self, started_at: datetime, lease_ttl: float) -> None:
+        self._max_delay = FIRST_ELECTION_LEASES * lease_ttl
+        self._started_at = started_at
         self._won_at: datetime | None = None
         self._is_first_read = True
         self._first_key: object = None
@@ -92,15 +95,16 @@ class FirstElection:
         if self._won_at is None and record.key != self._first_key:
             self._is_failover = True
 
-    def win(self) -> None:
+    def win(self, now: datetime) -> None:
         """Note the start of a term."""
-        self._won_at = self._won_at or datetime.now(UTC)
+        self._won_at = self._won_at or now
 
     def delay_of(self, run_time: datetime) -> float:
-        """Return the seconds for which the election held up a run."""
+        """Return the seconds for which the election held up a run, up to `FIRST_ELECTION_LEASES`."""
         if self._won_at is None or self._is_failover:
             return 0.0
-        return max(0.0, (self._won_at - max(run_time, self._started_at)).total_seconds())
+        delay = (self._won_at - max(run_time, self._started_at)).total_seconds()
+        return min(max(0.0, delay), self._max_delay)
 
 
 def _with_longer_grace(job: Any, seconds: float) -> Any:
@@ -126,7 +130,7 @@ class LeaderJobs:
         """The term in which jobs may be submitted, if any."""
         self._abandoned: LeaseTerm | None = None
         """The last term that was handed over while the scheduler was blocked in a job store."""
-        self._first_election = FirstElection()
+        self._first_election = FirstElection(datetime.now(UTC), self._leader_loop.policy.ttl)
         self._another_leads = False
         self._local_jobs: dict[str, str] = {}
         """The names, by id, of the in-memory jobs that were added at run time and not yet warned about."""
@@ -260,7 +264,7 @@ class LeaderJobs:
                 self._local_jobs.pop(job_id, None)
 
     def _on_started(self, _event: object) -> None:
-        self._first_election = FirstElection()
+        self._first_election = FirstElection(datetime.now(UTC), self._leader_loop.policy.ttl)
         self._another_leads = False
         self._leader_loop = self._make_leader_loop()
         self._leader_loop.begin()
@@ -299,7 +303,7 @@ class LeaderJobs:
             if not self._wait_for_scheduler():  # still blocked since an earlier term
                 return
             self._skip_submitted_runs()
-            self._first_election.win()
+            self._first_election.win(datetime.now(UTC))
             self._term = term
             self._scheduler.wakeup()
             self._record_submissions(term)
@@ -394,7 +398,7 @@ def run_on_leader(
     A run that falls between two leaders is a misfire. If the job's `misfire_grace_time` (1 s by default) is longer than
     the lease, missed runs are caught up: each of them, or one in total with `coalesce`. A run that an earlier leader
     submitted is not repeated, unless that leader was killed just after submitting it. The wait for the first
-    election does not count towards a misfire, unless another process wins it.
+    election, up to two leases, does not count towards a misfire, unless another process wins it.
 
     A job that is added after `scheduler.start()` needs a shared job store. A standby logs a warning if it has none.
 

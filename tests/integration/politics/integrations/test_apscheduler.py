@@ -278,6 +278,14 @@ os._exit(0)"""
     assert (job.next_run_time, job.misfire_grace_time) == (now + timedelta(hours=1), 2)
 
 
+@pytest.mark.parametrize(("waited", "due_after", "excused"), [(11, 0, 11), (3600, 0, 20), (3600, 3595, 5), (11, 30, 0)])
+def test_first_election_excuses_at_most_two_leases(waited: int, due_after: int, excused: int) -> None:
+    start = datetime(2026, 1, 1, tzinfo=UTC)
+    election = apscheduler.FirstElection(start, lease_ttl=10)
+    election.win(start + timedelta(seconds=waited))
+    assert election.delay_of(start + timedelta(seconds=due_after)) == excused
+
+
 def test_standby_warns_of_jobs_that_only_it_has(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     scheduler: Any = BackgroundScheduler(timezone=UTC)
     jobs = run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LEASE)
