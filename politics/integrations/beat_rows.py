@@ -9,7 +9,7 @@ missed ticks are sent in order.
 import contextlib
 import sys
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from typing import Any
 
 _MODULE = "django_celery_beat.schedulers"
@@ -26,7 +26,16 @@ def forget_cached_rows(scheduler: Any) -> None:
     """Make django-celery-beat's scheduler read its rows again. It does not notice the runs that another beat saves."""
     module = sys.modules.get(_MODULE)
     if module is not None and isinstance(scheduler, module.DatabaseScheduler):
+        sys.modules["django.db"].connections.close_all()  # a standby's connection may have died while it was idle
         scheduler._initial_read = True
+
+
+def database_errors() -> tuple[type[Exception], ...]:
+    """Return the exceptions that reading the rows raises during a database outage."""
+    if _MODULE not in sys.modules:
+        return ()
+    database = sys.modules["django.db"]
+    return database.OperationalError, database.InterfaceError
 
 
 def saved_run(entry: Any) -> datetime:
@@ -58,9 +67,12 @@ def save_run(scheduler: Any, entry: Any, tick: datetime) -> Any:
 def clock_at(entry: Any, now: datetime) -> Iterator[None]:
     """Make an entry of any scheduler, and its schedule, see `now` as the current time."""
     when = entry.schedule
+    zone = getattr(when, "tz", None)
+    if not isinstance(zone, tzinfo):
+        zone = now.tzinfo
     with contextlib.ExitStack() as stack:
         stack.callback(setattr, when, "nowfun", getattr(when, "nowfun", None))
-        when.nowfun = lambda: now
+        when.nowfun = lambda: now.astimezone(zone)  # Celery 5.6 compares its date with one in the crontab's zone
         if is_row(entry):  # it has a second clock, for `start_time`, `expires` and `last_run_at`
             row_now = now
             if entry._default_now().tzinfo is None:  # DJANGO_CELERY_BEAT_TZ_AWARE is off

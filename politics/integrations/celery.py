@@ -53,7 +53,7 @@ from election.rules import View
 from election.term import Note
 from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime
 from politics.integrations.beat_record import Position, last_of_interval
-from politics.integrations.beat_rows import forget_cached_rows, is_row, save_run
+from politics.integrations.beat_rows import database_errors, forget_cached_rows, is_row, save_run
 from politics.runtime.time_limits import describe_stack
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
@@ -132,6 +132,7 @@ class LeaderScheduler(Scheduler):
 
     - A broker outage loses no ticks. An entry that cannot be sent is logged and skipped; if the broker rejects it, it
       first blocks the others for one lease. A beat that hangs hands over after a minute.
+    - A new leader sends nothing until it has read django-celery-beat's database.
     - During a store outage, at most one tick is sent. If the record and the leader are both lost, the last 0.25 s of
       ticks are resent. If all beats restarted too, they start from scratch.
     - After a leader with a fast clock, the successor waits for its own clock to catch up. A new `politics_group` ends
@@ -283,6 +284,7 @@ class LeaderScheduler(Scheduler):
             log.warning("%s: this beat is now a standby: %s", term.name, term.reason)
             self._step_back()
             return
+        outage_errors: tuple[type[Exception], ...] = (OperationalError, *database_errors())
         try:
             if self._unwritten:
                 term.proclaim(self._metadata)
@@ -297,9 +299,9 @@ class LeaderScheduler(Scheduler):
         except StoreUnavailable as exc:
             self._log_delay(exc)  # send nothing more until the last tick is recorded
             found = self._policy.retry_every
-        except OperationalError as exc:
+        except outage_errors as exc:
             self._log_delay(exc)
-            self._step_back()  # the tick is still unsent, and another beat may be able to reach the broker
+            self._step_back()  # the tick is still unsent, and another beat may reach the broker or the database
             return
         if self._inner.should_sync():
             self._inner._do_sync()

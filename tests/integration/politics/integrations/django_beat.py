@@ -1,14 +1,16 @@
 """Run django-celery-beat on a fake clock, alone and under `LeaderScheduler`, and print what each run sends.
 
-This is a program because Django's settings are global. Its argument is `aware` or `naive`, for Django's `USE_TZ`.
+This is a program because Django's settings are global. Its arguments are `aware` or `naive`, for Django's `USE_TZ`,
+and the path of a new database.
 """
 
 import json
 import sys
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import patch
 
 import django
 import time_machine
@@ -56,6 +58,8 @@ def add_tasks(prefix: str) -> None:
     add("crontab that runs once", crontab=crontab, one_off=True)
     if settings.USE_TZ:
         add("crontab in India", crontab=model("CrontabSchedule").objects.create(minute="35", timezone="Asia/Kolkata"))
+        crontab = model("CrontabSchedule").objects.create(minute="*/5", timezone="America/New_York")
+        add("crontab in a zone with another date", crontab=crontab)
     for name, minutes in {"long ago": -1000, "just now": -0.01, "later": 8.5}.items():
         clocked = model("ClockedSchedule").objects.create(clocked_time=now + minutes * MINUTE)
         add(f"clocked {name}", clocked=clocked, one_off=True)
@@ -63,8 +67,27 @@ def add_tasks(prefix: str) -> None:
     add("solar", solar=sunset)
 
 
-def simulate(make_beats: Callable[[Any], list[Any]]) -> dict[str, list[int]]:
-    """Return the steps at which each task is sent. The beats take turns, and all start at the beginning."""
+def drop_connection(_beat: Any) -> None:
+    """Break the connection without Django's knowledge, as a restart of a database server does."""
+    connection.ensure_connection()
+    connection.connection.close()
+
+
+def tick_during_outage(beat: Any) -> None:
+    """Let a beat win the lease while its database cannot be opened."""
+    connection.close()
+    with patch.dict(connection.settings_dict, NAME=f"{sys.argv[2]}/unreachable"):
+        beat.tick()
+
+
+def simulate(
+    make_beats: Callable[[Any], list[Any]], faults: Iterable[Callable[[Any], None]] = ()
+) -> dict[str, list[int]]:
+    """Return the steps at which each task is sent. The beats take turns, and all start at the beginning.
+
+    The first takeovers each meet one of the `faults`.
+    """
+    faults_left = list(faults)
     app = Celery("shop", broker="memory://")
     app.conf.update(
         timezone="Europe/Berlin" if settings.USE_TZ else "UTC",
@@ -93,6 +116,8 @@ def simulate(make_beats: Callable[[Any], list[Any]]) -> dict[str, list[int]]:
             if (successor := beats[step * len(beats) // STEPS]) is not leader:
                 leader._hand_over()  # unlike `close`, this saves nothing, as in a crash
                 leader = successor
+                if faults_left:
+                    faults_left.pop(0)(leader)
             for _ in range(3):  # a beat may need a tick to notice a change
                 clock.shift(timedelta(microseconds=1000))
                 send_all(leader, lambda: sum(map(len, sent.values())))
@@ -140,7 +165,7 @@ def main() -> None:
         DJANGO_CELERY_BEAT_TZ_AWARE=is_aware,
         TIME_ZONE="UTC",
         INSTALLED_APPS=["django_celery_beat"],
-        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[2], "CONN_MAX_AGE": None}},
     )
     django.setup()
     with connection.schema_editor() as editor:  # much faster than the migrations
@@ -149,7 +174,7 @@ def main() -> None:
     plain = import_string("django_celery_beat.schedulers.DatabaseScheduler")
     results = {
         "plain": simulate(lambda app: [plain(app)]),
-        "ours": simulate(lambda app: [LeaderScheduler(app) for _ in range(5)]),
+        "ours": simulate(lambda app: [LeaderScheduler(app) for _ in range(5)], [drop_connection, tick_during_outage]),
         "upgrade": take_over_from_old_release(plain),
     }
     print(json.dumps(results))

@@ -3,16 +3,18 @@
 import json
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 
 @pytest.mark.parametrize("times", ["aware", "naive"])
-def test_beats_that_take_turns_send_what_plain_beat_sends(times: str) -> None:
-    command = [sys.executable, "-m", f"{__package__}.django_beat", times]
+def test_beats_that_take_turns_send_what_plain_beat_sends(times: str, tmp_path: Path) -> None:
+    command = [sys.executable, "-m", f"{__package__}.django_beat", times, str(tmp_path / "beat.db")]
     finished = subprocess.run(command, capture_output=True, text=True, check=False)
     assert finished.returncode == 0, finished.stderr
     assert "Traceback" not in finished.stderr
+    assert "unable to open database" in finished.stderr
     sent = json.loads(finished.stdout)
     assert sent["ours"] == sent["plain"]
     assert sent["ours"]["added clocked just now"] == [2]
