@@ -227,7 +227,8 @@ def feed(
 
     A poison item cannot take down every worker. Once it has ended two loops, it goes only to loops that start later,
     and is dead-lettered early if none starts within two leases. A crash counts as an attempt; `break`, `return`, Ctrl-C
-    and `sys.exit()` do not.
+    and `sys.exit()` do not. If the iterator outlives its `for` statement, as in `numbered = enumerate(work)`, an
+    exception cannot be told from a `break`: put the loop's body in `with work:` (see `Items`), where it always counts.
 
     Every loop raises if an item cannot be serialized, or if the source calls `sys.exit()`, yields nothing because of a
     bug, or is a generator object that fails (pass its function instead). Restart the script to resume. Other source

@@ -1,7 +1,8 @@
 """Detects whether a `for` loop exited early because of an exception, or through `break` or `return`.
 
 Python closes the loop's generator in both cases without saying why. But an exception in flight has a traceback that
-references the loop's frame, and the garbage collector can find it.
+references the loop's frame, and the garbage collector can find it. An iterator that is held in a variable is closed
+later, when that traceback is gone, so its loop appears to have ended with `break`.
 """
 
 from __future__ import annotations
