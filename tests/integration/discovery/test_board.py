@@ -17,7 +17,7 @@ import pytest
 from discovery import Registry
 from discovery.beacon import new_name
 from discovery.board import Board, BoardParticipant, Notices
-from discovery.board.cells import ROSTER, read_roster
+from discovery.board.cells import ROSTER, pulse_key, read_roster, sheet_key
 from discovery.board.reader import MONITORED_NEIGHBOURS
 from discovery.board.writer import BoardWriter
 from discovery.errors import BadAnnouncement, DiscoveryError, ServiceNotFound, ServiceTaken
@@ -104,13 +104,15 @@ class Counting(MemoryRegister):
 
 def test_writer_writes_one_key_per_heartbeat_and_reader_none(join: Join) -> None:
     store = Counting()
-    participant, listener = join(store, {str(number): {"a": "b"} for number in range(500)}), join(store)
-    until(lambda: len(listener.received) == 500)
-    until(lambda: len(store.written) > 10)
-    start, pulses = len(store.written), 10
-    until(lambda: len(store.written) >= start + pulses)
-    assert {name.startswith("\t") for name in store.written[start:]} == {True}
-    assert sum(name.startswith("\t") for name in store.written) == len(store.written) - 3
+    notices = {str(number): {"a": "b"} for number in range(500)}
+    participant = join(store, notices)
+    listener = join(store)
+    until(lambda: len(listener.received) == len(notices))
+    until(lambda: len(store.written) > 20, "many heartbeats")
+    (writer_id,) = listed(store)
+    pulse = pulse_key(writer_id)
+    other_writes = [key for key in store.written if key != pulse]
+    assert other_writes == [ROSTER, sheet_key(writer_id), ROSTER]  # only when the writer joins
     participant.leave()
     until(lambda: not listener.received)
     assert list(store.names()) == []

@@ -73,32 +73,19 @@ def test_fences_and_jobs_use_full_fsync_where_supported(tmp_path: Path, refuses:
     assert on_a_mac(SYNC.replace("REFUSES", str(refuses)), tmp_path) == f"[{call}, {call}]\n{{{call}}}"
 
 
-POSTGRESQL = """
-import os, psycopg, sys
-from politics.jobs import Queue
-from election import open_register
-def connect(text, **more):
-    print("disable" if "gssencmode=disable" in text or more.get("gssencmode") == "disable" else "as you say")
-    sys.stdout.flush()
-    raise psycopg.OperationalError("enough")
-psycopg.generators.connect = connect
-psycopg.Connection.connect = classmethod(lambda _kind, text, **more: connect(text, **more))
-def ask(url):
-    for use in (lambda: open_register(url).read("a"), lambda: Queue(url).put(1)):
-        try:
-            use()
-        except Exception:
-            pass
-ask("postgresql://127.0.0.1:1/db")
-ask("postgresql://127.0.0.1:1/db?gssencmode=require")
-os.environ["PGGSSENCMODE"] = "prefer"
-ask("postgresql://127.0.0.1:1/db")
-"""
-
-
-def test_gss_encryption_is_off_unless_requested(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("query", "environment", "mode"),
+    [("", {}, "disable"), ("?gssencmode=require", {}, "require"), ("", {"PGGSSENCMODE": "prefer"}, "unset")],
+    ids=["default", "url", "environment"],
+)
+def test_gss_encryption_is_off_unless_requested(
+    tmp_path: Path, query: str, environment: dict[str, str], mode: str
+) -> None:
     """On macOS, Kerberos can crash a forked process, such as a Celery or gunicorn worker."""
-    assert on_a_mac(POSTGRESQL, tmp_path).splitlines() == ["disable"] * 2 + ["as you say"] * 4
+    program = Path(__file__).with_name("print_gss_mode.py")
+    url = f"postgresql://127.0.0.1:1/db{query}"
+    printed = run(sys.executable, str(program), url, cwd=tmp_path, env=os.environ | elsewhere("darwin") | environment)
+    assert printed.split() == [mode, mode]
 
 
 DEFAULT_STORE = """

@@ -33,7 +33,9 @@ from tests.support.waiting import SOON, until
 
 SECONDS = float(os.environ.get("SHARDS_SECONDS", "5"))
 """How long faults are injected."""
-MEMBERS, SHARDS = 10, 40
+MIN_MEMBERS = 3
+MEMBERS = 10
+SHARDS = 40
 
 
 class Members:
@@ -42,6 +44,7 @@ class Members:
     def __init__(self, stage: Stage, register: Register) -> None:
         self.stage, self.register, self.group = stage, register, stage.options["group"]
         self.alive: list[Process] = []
+        self.frozen: list[Process] = []
 
     def join(self, count: int = 1, **options: Any) -> None:
         self.alive += self.stage.start(count, **options)
@@ -50,6 +53,14 @@ class Members:
         gone = self.alive.pop(0)
         gone.send(number)
         return gone
+
+    def freeze(self) -> None:
+        self.frozen.append(self.leave(signal.SIGSTOP))
+
+    def thaw(self) -> None:
+        process = self.frozen.pop()
+        process.send(signal.SIGCONT)
+        self.alive.append(process)
 
     def records(self) -> list[Record]:
         return [record for record in read_shard_records(partial(look, self.register), self.group) if record]
@@ -104,28 +115,34 @@ def members(make_stage: MakeStage, own_memcached: Memcached) -> Iterator[Members
         members.verify()
 
 
+def inject_fault(rng: random.Random, members: Members, store: Memcached) -> None:
+    """Wipe the store one time in ten. Otherwise add, thaw, freeze or end members."""
+    is_too_small = len(members.alive) < MIN_MEMBERS
+    has_room = len(members.alive) + len(members.frozen) < MEMBERS
+    if rng.random() < 0.1:
+        wipe = rng.choice([partial(store.ask, "flush_all"), store.restart])
+        wipe()
+    elif is_too_small or (has_room and rng.random() < 0.5):
+        members.join(rng.randint(1, 3))
+    elif members.frozen and rng.random() < 0.5:
+        members.thaw()
+    elif rng.random() < 1 / 3:
+        members.freeze()
+    else:
+        members.leave(rng.choice([signal.SIGTERM, signal.SIGKILL]))
+
+
 def test_no_shard_has_two_owners_under_random_faults(members: Members, own_memcached: Memcached) -> None:
     seed = int(os.environ.get("SHARDS_SEED", random.randrange(1000)))
     print("seed", seed)
-    rng, end = random.Random(seed), now() + SECONDS
-    paused: list[Process] = []
-    members.join(3)
+    rng = random.Random(seed)
+    end = now() + SECONDS
+    members.join(MIN_MEMBERS)
     while now() < end:
-        if rng.random() < 0.1:
-            own_memcached.ask("flush_all") if rng.random() < 0.5 else own_memcached.restart()
-        elif len(members.alive) < 3 or (len(members.alive) + len(paused) < MEMBERS and rng.random() < 0.5):
-            members.join(rng.randint(1, 3))
-        elif paused and rng.random() < 0.5:
-            members.alive.append(paused.pop())
-            members.alive[-1].send(signal.SIGCONT)
-        else:
-            number = rng.choice([signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP])
-            gone = members.leave(number)
-            paused += [gone] * (number == signal.SIGSTOP)
-        threading.Event().wait(rng.random() / 2)  # paces the faults
-    for process in paused:
-        process.send(signal.SIGCONT)
-        members.alive.append(process)
+        inject_fault(rng, members, own_memcached)
+        threading.Event().wait(rng.uniform(0, 0.5))  # paces the faults
+    while members.frozen:
+        members.thaw()
     with contextlib.suppress(StoreUnavailable):  # the connection may predate a memcached restart
         members.register.identity()
     counts = members.settle()

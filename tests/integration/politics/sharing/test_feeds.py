@@ -8,10 +8,10 @@ import sqlite3
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -100,6 +100,19 @@ def test_unfinished_item_is_reassigned_after_break_or_error(options: Options) ->
                 numbers.done()
                 break
         assert sorted(itertools.chain(given, *work("numbers", options))) == [2, 3, 4, 5]
+
+
+def test_with_block_counts_attempts_under_a_named_iterator(options: Options) -> None:
+    seen = []
+    with feed("numbers", range(3), attempts=2, **options) as offered:
+        numbers = items(offered)
+        numbered = enumerate(numbers)
+        for _, number in numbered:
+            with numbers:
+                seen.append(number)
+                if number == 2:
+                    raise ValueError("no such customer")
+    assert seen == [0, 1, 2, 2]
 
 
 @pytest.mark.parametrize("are_moved", [False, True])
@@ -359,11 +372,19 @@ def test_terminal_explains_the_wait_on_a_new_store() -> None:
 # Multi-process tests.
 
 
+class Entry(NamedTuple):
+    """A line of the workers' log."""
+
+    item: int
+    pid: int
+
+
 class Workers:
     """Processes that both feed and work, and the file in which they log their progress."""
 
     def __init__(self, stack: contextlib.ExitStack, folder: Path, store: str, count: int, pause: float) -> None:
-        self.path, self.stack = folder / "diary", stack
+        self.path = folder / "diary"
+        self.stack = stack
         self.path.touch()
         self.options = json.dumps({"count": count, "pause": pause, "store": store, "ttl": 1.0})
 
@@ -371,30 +392,44 @@ class Workers:
         command = (sys.executable, "-m", "tests.support.programs.feed_consumer", self.path, self.options)
         return self.stack.enter_context(running(*command, env={"PYTHONPATH": str(ROOT)}))
 
-    def written(self, letter: str) -> list[tuple[int, int]]:
-        """Return the `(item, pid)` of each log line with this prefix."""
-        lines = self.path.read_text().split("\n")[:-1]
-        return [(int(number), int(pid)) for number, pid in (line[1:].split() for line in lines if line[0] == letter)]
+    def processed(self) -> list[Entry]:
+        return self._entries("+")
+
+    def reduced(self) -> list[Entry]:
+        return self._entries("=")
+
+    def feeder_among(self, pids: Container[int]) -> int | None:
+        """Return the process that has reduced the latest result, if it is one of `pids`."""
+        reduced = self.reduced()
+        if reduced and reduced[-1].pid in pids:
+            return reduced[-1].pid
+        return None
+
+    def _entries(self, prefix: str) -> list[Entry]:
+        *lines, _incomplete = self.path.read_text().split("\n")
+        fields = [line.removeprefix(prefix).split() for line in lines if line.startswith(prefix)]
+        return [Entry(int(item), int(pid)) for item, pid in fields]
 
 
 def test_no_item_is_lost_when_processes_are_killed(tmp_path: Path, old_memcached: Memcached) -> None:
-    """Kills one worker, then the feeder twice. Only unreported items, about 0.1 s of work per kill, run again."""
-    count, kills = 600, 3
+    count = 600
+    kills = {100: "worker", 200: "feeder", 300: "feeder"}  # items processed -> whom to kill then
+    max_repeats_per_kill = 60  # each of three processes may have 0.1 s of unreported items, at 5 ms per item
     with contextlib.ExitStack() as stack:
         workers = Workers(stack, tmp_path, old_memcached.url, count, pause=0.005)
-        processes = {each.popen.pid: each for each in (workers.start() for _ in range(3))}
-        for killed in range(kills):
-            until(lambda least=100 * (killed + 1): len(workers.written("+")) > least)
-            feeder = until(lambda: next((pid for _, pid in workers.written("=")[:-2:-1] if pid in processes), 0))
-            victim = feeder if killed else next(pid for pid in processes if pid != feeder)
-            processes.pop(victim).kill()
-            new = workers.start()
-            processes[new.popen.pid] = new
-        assert [process.result()[0] for process in processes.values()] == [0, 0, 0]
-    done, reduced = (Counter(number for number, _ in workers.written(letter)) for letter in "+=")
-    assert done.keys() == reduced.keys() == set(range(count))
-    assert sum(done.values()) - count <= kills * 60
-    assert sum(reduced.values()) - count <= kills * 60
+        started = [workers.start() for _ in range(3)]
+        alive = {process.popen.pid: process for process in started}
+        for progress, role in kills.items():
+            until(lambda progress=progress: len(workers.processed()) > progress)
+            feeder = until(lambda: workers.feeder_among(alive))
+            worker = next(pid for pid in alive if pid != feeder)
+            alive.pop(feeder if role == "feeder" else worker).kill()
+            replacement = workers.start()
+            alive[replacement.popen.pid] = replacement
+        assert [process.result()[0] for process in alive.values()] == [0, 0, 0]
+    for entries in (workers.processed(), workers.reduced()):
+        assert {entry.item for entry in entries} == set(range(count))
+        assert len(entries) - count <= len(kills) * max_repeats_per_kill
 
 
 FORKING = """
