@@ -336,7 +336,7 @@ def decode(name: str, data: bytes) -> Record:
 def _read_takeover(value: object) -> Takeover | None:
     match value:
         case [str(predecessor), str(successor), int(at_ms)]:
-            if (predecessor + successor).isprintable() and 0 <= at_ms <= MAX_NUMBER:
+            if (predecessor + successor).isprintable() and 0 < at_ms < 1000 * YEAR_MS:  # both are displayed
                 return Takeover(predecessor, successor, at_ms)
     return None
 

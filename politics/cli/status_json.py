@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from election.record import Takeover
 from politics.health.status import JobKind, LeaseStatus
 from politics.ops.overview.row import ItemCounts, Row
 from politics.ops.overview.wording import iso_tick, iso_time
@@ -38,7 +39,7 @@ def json_row(row: Row) -> Json:
         **found,
         **_present(optional),
         "split": row.split,
-        "members": [_member(peer) for peer in row.processes or row.members],
+        "members": [_member(peer, row) for peer in row.processes or row.members],
         "elsewhere": row.elsewhere,
         "source": "mdns" if row.announced else "store",
         "last_success": iso_time(row.last_success),
@@ -74,6 +75,7 @@ def _record(row: Row) -> Json:
         "trigger": lease.trigger and {"backfill": iso_tick(lease.trigger.backfill)},
         "paused_since": iso_time(lease.paused_since),
         "ran": iso_time(lease.succeeded) if lease.kind is JobKind.LOCK else None,
+        "takeover": lease.takeover and _takeover(lease.takeover),
         "retired": lease.retired,
     }
     return {
@@ -113,8 +115,15 @@ def _items(items: ItemCounts) -> Json:
     return {"buckets": progress}
 
 
-def _member(peer: Peer) -> Json:
-    return {key: getattr(peer, key) for key in ("host", "pid", "leads", "fence", "store", "store_url")}
+def _takeover(takeover: Takeover) -> Json:
+    return {"from": takeover.predecessor, "to": takeover.successor, "at": iso_time(takeover.at_ms / 1000)}
+
+
+def _member(peer: Peer, row: Row) -> Json:
+    member = {key: getattr(peer, key) for key in ("host", "pid", "leads", "fence", "store", "store_url")}
+    if obstacle := row.obstacle(peer):
+        member["cannot_lead"] = obstacle.value
+    return member
 
 
 def _present(values: Json) -> Json:

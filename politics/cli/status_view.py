@@ -92,8 +92,8 @@ def _problem_lines(row: Row) -> list[str]:
 
 
 def _describe_problem(problem: Problem, now: float) -> str:
-    """Add how long it has lasted, unless the column for the next run shows that."""
-    if problem.since is None or problem.reason not in (Reason.PAUSED, Reason.LEADERLESS):
+    """Add for how long a group has had no leader."""
+    if problem.since is None or problem.reason is not Reason.LEADERLESS:
         return problem.text
     return f"{problem.text.removesuffix('.')} (for {roughly(now - problem.since)})."
 

@@ -1,4 +1,5 @@
 """The one model of a job's health: what a lease record says (`status`), and whether that is a problem (`verdict`).
 
 `politics status`, its `--check`, the dashboard, `Group.status` and the workers' metrics only render these two.
+`recent_run` and `readiness` answer two narrower questions, for `--ran-within` and `/readyz`.
 """

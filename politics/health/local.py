@@ -14,6 +14,8 @@ class Report:
 
     status: LeaseStatus
     problems: tuple[Problem, ...]
+    member_of: str
+    """The name of its worker or scheduler, which may have several leases."""
 
 
 def local_report(worker: Daemon, lease: str) -> Report | None:
@@ -30,4 +32,4 @@ def local_report(worker: Daemon, lease: str) -> Report | None:
         record_error=seen.record_error,
         stuck=seen.stuck,
     )
-    return Report(status, verdict(status, now, evidence))
+    return Report(status, verdict(status, now, evidence), worker.group)

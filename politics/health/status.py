@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from election.locks.rules import RESIGN_REQUESTED_KEY, SHARERS_KEY, inherited_metadata
-from election.record import PAUSED, Record, State, is_retired
+from election.record import PAUSED, Record, State, Takeover, is_retired
 from politics.worker import slots
 from politics.worker.attempts import Attempts, read_attempts
 from politics.worker.cron import state as ticks
@@ -61,60 +61,57 @@ class Trigger(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LeaseStatus:
-    """One lease at one moment. Times are Unix times in seconds, unless the name ends in `_ms`.
+    """One lease at one moment. Times are Unix times in seconds, unless the name ends in `_ms`."""
 
-    Attributes:
-        name: the lease's name.
-        written: when the record was written or found missing, on the observer's clock.
-        holder: the process that holds the lease, or held it until it stopped renewing.
-        ttl: the length of the lease in seconds.
-        work: the state of the current or last run, as stored: one of `ticks.STATES`, or `done` for an iteration.
-        latest: the state of the last run that was not a backfill, one of `ticks.STATES`.
-        iteration: the number of the current iteration.
-        tick_ms: the current or last tick.
-        backfill: whether that tick is a backfill.
-        next_tick_ms: the next tick, according to the last leader's schedule.
-        due: when the next iteration or tick should start, including jitter.
-        retry_at: when the pending retry is due.
-        started: when the unfinished run started; None if there is none, or an older release runs it.
-        failures: the consecutive failures, interruptions and dropped runs, across leaders.
-        attempts: the unsuccessful attempts at the current iteration or tick.
-        succeeded: when the last successful run started; 0 if none is recorded.
-        paused_since: None if the job is not paused, or an older release has paused it.
-        canceled: whether an operator has asked the current or last run to stop.
-        abandoned: a canceled job that is not known to have ended. Its process may have been killed since.
-        retired: whether `politics forget` has retired the job.
-        scheduler: the name of the job's `Scheduler`, if the record says so.
-        announces: whether the record says that its writer can be discovered while it is alive.
-    """
-
+    # The lease.
     name: str
     written: float
+    """When the record was written or found missing, on the observer's clock."""
     state: LeaseState = LeaseState.MISSING
     kind: JobKind = JobKind.UNKNOWN
     holder: Process | None = None
+    """The process that holds the lease, or held it until it stopped renewing."""
     fence: int = 0
     ttl: float = 0.0
+    takeover: Takeover | None = None
+    """Who has recently replaced a leader that had stopped responding."""
+    announced_as: str | None = None
+    """The group or scheduler under which the record's writer can be discovered, if the record says so."""
+
+    # The current or last run.
     work: str | None = None
-    latest: str = ticks.NONE
+    """Its state as stored: one of `ticks.STATES`, or `done` for an iteration."""
     iteration: int | None = None
     tick_ms: int | None = None
-    backfill: bool = False
-    next_tick_ms: int | None = None
-    due: float | None = None
-    retry_at: float | None = None
     started: float | None = None
-    failures: Failures = field(default=Failures())
+    """When it started; None if it has ended, or an older release runs it."""
     attempts: Attempts = field(default=Attempts())
+
+    # Earlier runs.
+    work_before_backfill: str | None = None
+    """If that run is a backfill, the state of the last one that was not."""
+    failures: Failures = field(default=Failures())
     succeeded: float = 0.0
+    """When the last successful run started; 0 if none is recorded."""
+
+    # The next run.
+    next_tick_ms: int | None = None
+    """The next tick, according to the last leader's schedule."""
+    due: float | None = None
+    """When the next iteration or tick should start, including jitter."""
+    retry_at: float | None = None
+
+    # What operators have ordered.
     paused: bool = False
     paused_since: int | None = None
+    """None if the job is not paused, or an older release has paused it."""
     trigger: Trigger | None = None
     canceled: bool = False
+    """Whether the current or last run was asked to stop."""
     abandoned: AbandonedJob | None = None
+    """A canceled job that is not known to have ended. Its process may have been killed since."""
     retired: bool = False
-    scheduler: str = ""
-    announces: bool = False
+    """Whether `politics forget` has retired the job."""
 
     @property
     def leader(self) -> Process | None:
@@ -127,9 +124,33 @@ class LeaseStatus:
         return self.kind in (JobKind.INTERVAL, JobKind.SCHEDULE)
 
     @property
+    def announces(self) -> bool:
+        """Whether the record says that its writer can be discovered while it is alive."""
+        return self.announced_as is not None
+
+    @property
+    def scheduler(self) -> str:
+        """The name of the job's `Scheduler`; empty unless the record names one."""
+        if self.announced_as is None or self.announced_as == self.name:
+            return ""
+        return self.announced_as
+
+    @property
     def is_held_between_runs(self) -> bool:
         """Whether the record says that it is a scheduled `TokenWorker`'s. A live one would hold the lease."""
-        return self.announces and not self.scheduler
+        return self.announced_as == self.name
+
+    @property
+    def backfill(self) -> bool:
+        """Whether the current or last run is a backfill."""
+        return self.work_before_backfill is not None
+
+    @property
+    def latest(self) -> str:
+        """The state of the last run that was not a backfill, one of `ticks.STATES`."""
+        if self.work == slots.DONE:
+            return ticks.RAN
+        return self.work_before_backfill or self.work or ticks.NONE
 
     @property
     def unfinished(self) -> bool:
@@ -175,10 +196,12 @@ def read_status(name: str, record: Record | None, written: float, now: float) ->
         abandoned=read_abandoned(record.orders.get(ABANDONED)),
         retired=is_retired(record),
     )
+    if record.takeover and record.takeover.is_recent(now * 1000):
+        status = replace(status, takeover=record.takeover)
     if slot := slots.read_note(record.note, written, math.inf):
         return _with_slot(status, slot, record)
     if tick := ticks.read_note(record.note):
-        return _with_owner(_with_tick(status, tick, record), tick.owner)
+        return _with_tick(status, tick, record)
     return _without_runs(status, record)
 
 
@@ -199,7 +222,6 @@ def _with_slot(status: LeaseStatus, slot: slots.Slot, record: Record) -> LeaseSt
         status,
         kind=JobKind.INTERVAL,
         work=slots.DONE if slot.done else slots.RUNNING,
-        latest=ticks.RAN if slot.done else ticks.RUNNING,
         iteration=slot.number,
         due=slot.ends,
         retry_at=slot.retry_at if slot.attempts.retry_ms else None,
@@ -219,9 +241,9 @@ def _with_tick(status: LeaseStatus, tick: ticks.Tick, record: Record) -> LeaseSt
         status,
         kind=JobKind.SCHEDULE,
         work=tick.work,
-        latest=tick.latest_work,
+        announced_as=tick.owner_name(status.name),
         tick_ms=None if tick.work == ticks.NONE else tick.term_tick,
-        backfill=tick.backfill is not None,
+        work_before_backfill=None if tick.backfill is None else tick.latest_work,
         next_tick_ms=tick.following,
         due=tick.due / 1000 if tick.due else None,
         retry_at=tick.attempts.retry_ms / 1000 or None,
@@ -229,14 +251,6 @@ def _with_tick(status: LeaseStatus, tick: ticks.Tick, record: Record) -> LeaseSt
         trigger=Trigger(backfill) if is_triggered else None,
         canceled=cancels(record.orders.get("cancel"), tick.at),
     )
-
-
-def _with_owner(status: LeaseStatus, length: int) -> LeaseStatus:
-    """Add what `Tick.owner` says: the length of the name under which the writer announces itself."""
-    owner, rest = status.name[:length], status.name[length:]
-    if owner.strip() and rest.startswith("/"):
-        return replace(status, announces=True, scheduler=owner)
-    return replace(status, announces=length == len(status.name))
 
 
 def _without_runs(status: LeaseStatus, record: Record) -> LeaseStatus:

@@ -1,12 +1,14 @@
 """The only place that decides whether a job is healthy. Pure."""
 
 import enum
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 
 from election.durations import format_duration
 from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.worker.cron import state as ticks
+from politics.worker.cron.schedule import to_datetime
 from politics.worker.yielding import FAILURES_BEFORE_YIELDING, MAX_RETRY_PAUSE_SECONDS
 
 HANDOVER_SECONDS = 3.0
@@ -46,15 +48,23 @@ class Reason(enum.StrEnum):
     NEWBORN = "newborn"
     FAILED = "failed"
     OVERDUE = "overdue"
+    RETRYING = "retrying"
     DROPPED = "dropped"
+    IMPAIRED = "impaired"
     CANCELED = "canceled"
     PAUSED = "paused"
 
     @property
     def level(self) -> Severity:
         """A problem is critical if the job is not working or may be running twice, and otherwise a warning."""
-        warnings = (Reason.FAILED, Reason.OVERDUE, Reason.DROPPED, Reason.CANCELED, Reason.PAUSED)
-        return Severity.WARNING if self in warnings else Severity.CRITICAL
+        return Severity.WARNING if self in _WARNINGS else Severity.CRITICAL
+
+
+_WARNINGS = frozenset(
+    {Reason.FAILED, Reason.OVERDUE, Reason.RETRYING, Reason.DROPPED, Reason.IMPAIRED, Reason.CANCELED, Reason.PAUSED}
+)
+OBSTACLE_TEXTS = {Reason.STORE: "cannot reach its store", Reason.STUCK: "is stuck in a job that has lost its lease"}
+"""The reasons why a live member cannot lead, and how each continues a sentence about that member."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +98,9 @@ class Evidence:
         required: whether the job is known to be wanted, for example because an operator has named it.
         store_error: why the store is unreachable. The record is then out of date.
         record_error: why the record is unreadable.
+        feed_error: why a feed has ended early.
+        cannot_lead: the discovered members that cannot lead, each with a key of `OBSTACLE_TEXTS`.
+        has_able_member: whether any other member was discovered.
         stuck: whether the observer's own process is blocked by a job that it has abandoned.
         abandoned_in: the live process in which a canceled job runs on without its lease, if one was seen.
         split: whether the job's processes use different stores.
@@ -98,6 +111,9 @@ class Evidence:
     required: bool = False
     store_error: str = ""
     record_error: str = ""
+    feed_error: str = ""
+    cannot_lead: Mapping[Process, Reason] = field(default_factory=dict)
+    has_able_member: bool = False
     stuck: bool = False
     abandoned_in: Process | None = None
     split: bool = False
@@ -127,6 +143,11 @@ def is_unused(status: LeaseStatus, now: float, evidence: Evidence) -> bool:
     return status.retired or now - _needs_leader_since(status) >= UNUSED_AFTER_SECONDS
 
 
+def format_time(seconds: float) -> str:
+    """Format a Unix time as ISO 8601 in UTC, in whole seconds."""
+    return to_datetime(int(seconds) * 1000).isoformat().replace("+00:00", "Z")
+
+
 def _process_problems(evidence: Evidence) -> Iterator[Problem]:
     if evidence.split:
         yield Problem(Reason.SPLIT, "Its members use different stores, so there may be several leaders (split brain).")
@@ -146,8 +167,8 @@ def _record_problems(status: LeaseStatus, now: float, evidence: Evidence) -> Ite
         yield Problem(Reason.ELSEWHERE, "Its members use a different store.")
     elif not is_unused(status, now, evidence):
         found = (
-            _leadership(status, now, evidence),
-            _last_run(status),
+            *_availability(status, now, evidence),
+            _feed(evidence) or _last_run(status),
             _timeliness(status, now),
             _dropped(status),
             _pause(status),
@@ -164,6 +185,24 @@ def _needs_leader_since(status: LeaseStatus) -> float:
     if _waits_for_tick(status) and status.due:
         return max(status.written, status.due)
     return status.written
+
+
+def _availability(status: LeaseStatus, now: float, evidence: Evidence) -> Iterator[Problem | None]:
+    """Yield the problems with the leader, and with the members that should be able to replace it."""
+    if evidence.cannot_lead and not evidence.has_able_member and not status.leader:
+        yield Problem(Reason.LEADERLESS, f"No member can lead: {_describe_obstacles(evidence.cannot_lead)}.")
+        return
+    yield _leadership(status, now, evidence)
+    if evidence.cannot_lead:
+        yield Problem(Reason.IMPAIRED, f"Not every member can lead: {_describe_obstacles(evidence.cannot_lead)}.")
+
+
+def _describe_obstacles(cannot_lead: Mapping[Process, Reason]) -> str:
+    first, *others = cannot_lead
+    text = f"{first} {OBSTACLE_TEXTS[cannot_lead[first]]}"
+    if others:
+        text += f", and {len(others)} more cannot lead either"
+    return text
 
 
 def _leadership(status: LeaseStatus, now: float, evidence: Evidence) -> Problem | None:
@@ -217,16 +256,36 @@ def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Probl
     return Problem(Reason.LEADERLESS, "No leader: the last leader has handed over.", since)
 
 
+def _feed(evidence: Evidence) -> Problem | None:
+    if not evidence.feed_error:
+        return None
+    return Problem(Reason.FAILING, f"The feed has stopped: {evidence.feed_error}")
+
+
+def _attempts_being_retried(status: LeaseStatus) -> int:
+    """Return how many of the recorded failures belong to a run that `Retry` has not given up yet."""
+    if status.backfill:  # its failures are not recorded
+        return 0
+    if status.pending_retry:
+        return status.attempts.retries + 1
+    if status.unfinished:
+        return status.attempts.retries
+    return 0
+
+
 def _last_run(status: LeaseStatus) -> Problem | None:
     """Return the problem with the job's latest runs. A backfill says nothing about the schedule."""
     count = status.failures.count
     why = f": {status.failures.error}" if status.failures.error else "."
     run = "scheduled run" if status.backfill else "run"
-    if count >= FAILURES_BEFORE_YIELDING:
+    retried = _attempts_being_retried(status)
+    if count - retried >= FAILURES_BEFORE_YIELDING:
         return Problem(Reason.FAILING, f"The job has failed {count} times in a row{why}")
     if status.failures.keeps_being_interrupted:
         text = f"The job has been interrupted {status.failures.interruptions} times in a row, and may never finish."
         return Problem(Reason.FAILED, text)
+    if retried:
+        return Problem(Reason.RETRYING, f"The run is being retried, because attempt {retried} failed{why}")
     if status.latest == ticks.RUNNING:
         return _crashes(status)
     if count and status.kind is JobKind.CONTINUOUS:
@@ -267,13 +326,18 @@ def _dropped(status: LeaseStatus) -> Problem | None:
     if not count:
         return None
     runs = f"1 {_unit(status)} was" if count == 1 else f"{count} {_unit(status)}s were"
-    return Problem(Reason.DROPPED, f"{runs} skipped because the store had lost the record, e.g. in a restart.")
+    cause = "because the store had lost the record, e.g. in a restart"
+    if status.kind is JobKind.SCHEDULE:  # the record does not say which it was
+        cause = f"for being too late (`deadline` or `catch_up`), or {cause}"
+    return Problem(Reason.DROPPED, f"{runs} skipped {cause}.")
 
 
 def _pause(status: LeaseStatus) -> Problem | None:
     if not status.paused:
         return None
-    return Problem(Reason.PAUSED, "Paused: scheduled runs are skipped.", status.paused_since)
+    since = f" since {format_time(status.paused_since)}" if status.paused_since else ""
+    text = f"Paused{since}: scheduled runs are skipped. To resume, run `politics resume {shlex.quote(status.name)}`."
+    return Problem(Reason.PAUSED, text, status.paused_since)
 
 
 def _unit(status: LeaseStatus) -> str:

@@ -12,7 +12,7 @@ from election import Event
 from election.clock import SystemClock
 from election.events import EventKind
 from politics.health.local import Report
-from politics.health.verdict import worst_level
+from politics.health.verdict import Reason, worst_level
 from politics.metrics.families import DURATION_BUCKETS_SECONDS, LATENCY_BUCKETS_SECONDS, Histogram, Sample, as_families
 
 SLOT_RESULTS = {EventKind.SLOT_DONE: "done", EventKind.SLOT_FAILED: "failed", EventKind.SLOT_INTERRUPTED: "interrupted"}
@@ -103,12 +103,19 @@ class Metrics:
         """Whether the store has responded, and has not failed since, according to the events."""
         return self._store_responded and not self._store_down
 
+    @property
+    def stuck(self) -> bool:
+        """Whether the job is still running although its term has ended, according to the verdict."""
+        report = self._report()
+        return report is not None and any(problem.reason is Reason.STUCK for problem in report.problems)
+
     # Reading the values.
 
     def gauges(self) -> Iterator[Sample]:
         """Yield the current samples of the gauges."""
         group = {"group": self.group}
         if report := self._report():
+            yield Sample("politics_group_info", {**group, "member_of": report.member_of}, 1)
             yield Sample("politics_status", group, worst_level(report.problems).value)
             yield Sample("politics_consecutive_failures", group, report.status.failures.count)
             yield Sample("politics_last_success_timestamp_seconds", group, report.status.succeeded)

@@ -8,8 +8,11 @@ from politics.metrics.families import DURATION_BUCKETS_SECONDS
 class JobMetrics:
     """The metrics of a `JobWorker`. Thread-safe."""
 
-    group, leads, store_reachable = "jobs", False, True
-    """Required by `serve`. A job worker is never a leader, and has no lease store."""
+    # Required by `serve`. A job worker is never a leader, and has no lease store.
+    group = "jobs"
+    leads = False
+    store_reachable = True
+    stuck = False
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()

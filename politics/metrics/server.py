@@ -20,6 +20,7 @@ from prometheus_client import REGISTRY, generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from election import Register
+from politics.health.readiness import why_not_ready
 from politics.metrics.groups import Metrics
 from politics.metrics.jobs import JobMetrics
 from politics.metrics.store_check import StoreCheck
@@ -115,7 +116,7 @@ def serve(metrics: Any, *args: Any, **options: Any) -> AbstractContextManager[in
         metrics: one item per group. They must share one `MetricFamilies`.
         host: the address to listen on. `::` means all IPv4 and IPv6 addresses, and 0.0.0.0 all IPv4 addresses.
         port: the port to listen on. 0 picks a free one.
-        healthy: returns whether the workers are running, for `/healthz`. `/readyz` also requires a reachable store.
+        healthy: returns whether the workers are running, for `/healthz`. For `/readyz` they must be able to lead.
         stores: the store of each lease, by name. `/readyz` then also requires the permission to write those leases.
 
     Raises:
@@ -165,10 +166,9 @@ class _Endpoints:
         return _Response(503, b"the worker has ended\n")
 
     def _readiness(self) -> _Response:
-        if not (self.healthy() and all(group.store_reachable for group in self.metrics)):
-            return _Response(503, b"the worker cannot reach its store\n")
-        if not self.store_check.may_write:
-            return _Response(503, b"the worker may not write to its store\n")
+        obstacle = why_not_ready(self.metrics, running=self.healthy(), may_write=self.store_check.may_write)
+        if obstacle:
+            return _Response(503, f"{obstacle}\n".encode())
         return _Response(200, b"ready\n")
 
 

@@ -15,6 +15,7 @@ from election.retries import LogThrottle
 from election.runtime.forks import ProcessLocal
 from election.runtime.greenlets import join_thread
 from politics.health.local import local_report
+from politics.health.readiness import why_not_ready
 from politics.metrics import MetricFamilies, Metrics, exposition
 from politics.metrics.families import Sample, as_families
 from politics.metrics.store_check import StoreCheck
@@ -46,7 +47,7 @@ class Monitor:
             return monitor.metrics()
 
     Create one monitor for all workers, before they start. It starts no thread until they do, so it survives
-    `gunicorn --preload`. It is also a collector, for `prometheus_client.REGISTRY.register(monitor)`.
+    `gunicorn --preload`. It is also a prometheus_client collector, for the registry that your endpoint serves.
 
     Args:
         workers: `Scheduler`, `TokenWorker`, `StaticQueueWorker` or `ShardWorker` instances.
@@ -171,9 +172,8 @@ class _Publisher:
 
     @property
     def ready(self) -> bool:
-        reaches_store = all(metrics.store_reachable for metrics in self._by_lease.values())
-        is_stuck = any(seen.stuck for seen in map(self.run.observation, self._by_lease) if seen)
-        return self._store_check.may_write and reaches_store and not is_stuck
+        obstacle = why_not_ready(self._by_lease.values(), running=self.run.alive, may_write=self._store_check.may_write)
+        return obstacle is None
 
     def see(self, event: Event) -> None:
         if metrics := self._by_lease.get(event.group):

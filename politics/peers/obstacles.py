@@ -25,7 +25,7 @@ class Obstacles(NamedTuple):
 
     def is_stuck_in(self, lease: str) -> bool:
         """Return whether the member is stuck in the job of this lease."""
-        return _checksum(lease) in self.stuck
+        return bool(self.stuck) and _checksum(lease) in self.stuck
 
     def properties(self) -> dict[str, str]:
         """Return the properties to announce; none for a healthy member."""

@@ -78,7 +78,7 @@ class Failures:
         count: the number of consecutive failures.
         error: the first line of the last error.
         interruptions: how often a leader has found a run unfinished without a crash, since a run last ended.
-        dropped: the runs that were skipped because the store had lost the record, since a run last ended.
+        dropped: the runs that were skipped for being too late or after a lost record, since a run last ended.
         cause: the kind of the last error. It is recorded only together with `error`.
     """
 
@@ -104,7 +104,7 @@ class Failures:
         return replace(self, interruptions=min(self.interruptions + 1, MAX_LOST_RUNS))
 
     def after_dropping(self, runs: int) -> "Failures":
-        """Return the state after skipping this many runs, which a leader that was lost may have started."""
+        """Return the state after skipping runs that were too late, or that a lost leader may have started."""
         return replace(self, dropped=min(self.dropped + runs, MAX_LOST_RUNS))
 
     def note(self) -> dict[str, Any]:

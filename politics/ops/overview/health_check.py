@@ -5,13 +5,13 @@ Nagios, Icinga and Checkmk use a plugin's exit code as its status, and display t
 
 import enum
 from collections.abc import Sequence
+from dataclasses import replace
 
-from politics.health.status import JobKind, LeaseState
+from politics.health.recent_run import Finding, ran_since, shards_are_running
 from politics.health.verdict import Problem, Reason, worst_first, worst_level
 from politics.ops.overview.incidents import HOUR
 from politics.ops.overview.row import Row
 from politics.ops.overview.wording import iso_tick, iso_time
-from politics.worker.cron import state as ticks
 
 
 class Status(enum.IntEnum):
@@ -51,55 +51,21 @@ def check_problems(rows: Sequence[Row]) -> tuple[Status, str]:
 
 
 def check_recent_runs(rows: Sequence[Row], within: float) -> tuple[Status, str]:
-    """Check that each group started a successful run in the last `within` seconds. Return the status and details.
-
-    Workers and `politics lock` record their runs, but a restarted memcached loses that. A continuously running group
-    must instead have had a leader in that time, and not be failing.
-    """
+    """Check that each group started a successful run in the last `within` seconds. Return the status and details."""
     messages: dict[Status, list[str]] = {Status.CRITICAL: [], Status.UNKNOWN: [], Status.OK: []}
     for row in rows:
-        status, text = _check_last_success(row, row.now - within)
-        line = f"{row.group}: {text.removesuffix('.')}."
-        if row.lease.running and not _is_continuous(row):
-            line += " A run is in progress."
-        messages[status].append(line)
+        level, text = _recent_run(row, row.now - within)
+        status = Status.UNKNOWN if level is None else Status(level)
+        messages[status].append(f"{row.group}: {text.removesuffix('.')}.")
     worst = next(status for status, lines in messages.items() if lines)
     return worst, " ".join(messages[worst])
 
 
-def _check_last_success(row: Row, earliest: float) -> tuple[Status, str]:
-    """Check that one group has run since the Unix time `earliest`."""
-    lease = row.lease
-    if error := row.store_error or row.record_error or row.feed_error:
-        return Status.CRITICAL, error
-    if row.last_success:
-        status = Status.CRITICAL if row.last_success < earliest else Status.OK
-        return status, f"The last successful run started at {iso_time(row.last_success)}"
-    if row.is_unknown or (lease.state in (LeaseState.VACANT, LeaseState.RESTORED) and row.members):
-        return Status.UNKNOWN, "The store has no record of a run. It may have been restarted"
-    if _is_continuous(row):
-        return _check_continuous(row, earliest)
-    if lease.work in (ticks.NONE, ticks.RUNNING) and not lease.failures.count:
-        elected = lease.fence / 1000  # a fencing token approximates the election time
-        if (lease.written if lease.unfinished else elected) >= earliest:
-            return Status.UNKNOWN, "No finished run is recorded yet"
-    return Status.CRITICAL, "No run has succeeded"
-
-
-def _check_continuous(row: Row, earliest: float) -> tuple[Status, str]:
-    for problem in row.problems:
-        if problem.reason in (Reason.SHARDS, Reason.FAILING):
-            return Status.CRITICAL, problem.text
+def _recent_run(row: Row, earliest: float) -> Finding:
     if row.shards:
-        return Status.OK, "Each shard has an owner"
-    if row.lease.written < earliest:
-        return Status.CRITICAL, "It has had no leader in that time"
-    return Status.OK, "It runs continuously, and has had a leader in that time"
-
-
-def _is_continuous(row: Row) -> bool:
-    """Return whether a group has no separate runs. A lease with members is no lock, whatever its record looks like."""
-    return bool(row.shards) or row.lease.kind is JobKind.CONTINUOUS or (bool(row.members) and not row.lease.has_runs)
+        return shards_are_running(row.problems)
+    lease = replace(row.lease, succeeded=row.last_success)
+    return ran_since(lease, row.problems, earliest, has_members=bool(row.members))
 
 
 def _join_sentences(*sentences: str) -> str:
@@ -111,9 +77,10 @@ def _describe(problem: Problem, row: Row) -> str:
     """Name the problem's subject, so that what a store or a scheduler has in common is reported once."""
     if problem.reason is Reason.STORE:
         return problem.text
-    is_shared = row.scheduler and problem.reason in (Reason.STOPPED, Reason.SPLIT)
+    is_shared = row.scheduler and problem.reason in (Reason.STOPPED, Reason.SPLIT, Reason.IMPAIRED)
     text = f"{row.scheduler if is_shared else row.group}: {problem.text}"
-    if problem.since is None or row.now - problem.since < HOUR:
+    names_its_start = problem.reason is Reason.PAUSED
+    if names_its_start or problem.since is None or row.now - problem.since < HOUR:
         return text
     return _join_sentences(text, f"Since {iso_time(problem.since)}.")
 

@@ -8,7 +8,7 @@ from functools import cached_property
 from election.record import Record, State
 from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.health.verdict import Evidence, Problem, Reason, is_unused, verdict, worst_first
-from politics.peers.peer import Peer, distinct_stores
+from politics.peers.peer import Peer, distinct_stores, obstacles_of
 from politics.sharding.balance import format_ranges
 from politics.sharding.ownership import Ownership
 from politics.worker.history.runs import RunRecord
@@ -125,17 +125,16 @@ class Row:
     def unused(self) -> bool:
         """Whether the group was removed or abandoned."""
         recorded = [shard for shard in self.shards if shard.state is not LeaseState.MISSING]
-        return all(is_unused(lease, self.now, self._evidence) for lease in recorded or [self.lease])
+        return all(is_unused(lease, self.now, self._evidence(lease)) for lease in recorded or [self.lease])
 
     @cached_property
     def problems(self) -> tuple[Problem, ...]:
         """The verdict on the group, most severe first."""
         if not self.shards:
-            return verdict(self.lease, self.now, self._evidence)
+            return verdict(self.lease, self.now, self._evidence(self.lease))
         if self.unused:
             return ()
-        evidence = replace(self._evidence, required=True)
-        by_shard = [verdict(shard, self.now, evidence) for shard in self.shards]
+        by_shard = [verdict(shard, self.now, replace(self._evidence(shard), required=True)) for shard in self.shards]
         return worst_first(replace(problem, about=self.group) for problem in _merge_shards(by_shard))
 
     @property
@@ -143,9 +142,17 @@ class Row:
         """The reasons of the `problems`."""
         return {problem.reason for problem in self.problems}
 
-    @cached_property
-    def _evidence(self) -> Evidence:
+    def obstacle(self, peer: Peer) -> Reason | None:
+        """Return why one of the members or processes cannot lead the group, or one of its shards. None if it can."""
+        found = (_obstacle(peer, lease) for lease in self.shards or [self.lease])
+        return next(filter(None, found), None)
+
+    def _evidence(self, lease: LeaseStatus) -> Evidence:
+        obstacles = [(peer, _obstacle(peer, lease)) for peer in self.members or self.processes]
         evidence = Evidence(
+            cannot_lead={Process(peer.host, peer.pid): reason for peer, reason in obstacles if reason},
+            has_able_member=any(reason is None for _, reason in obstacles),
+            feed_error=self.feed_error,
             required=self.required,
             store_error=self.store_error,
             record_error=self.record_error,
@@ -153,10 +160,24 @@ class Row:
             split=self.split,
             elsewhere=self.elsewhere,
         )
+        if self.members and lease.is_held_between_runs and not distinct_stores(self.members):
+            # None has reached a store, which older releases show in no other way. So none excuses a free lease.
+            return replace(evidence, required=True)
         # A scheduler's processes do not say which jobs they have, so they do not keep a removed job in use.
         if self.members or (self.processes and not is_unused(self.lease, self.now, evidence)):
             return replace(evidence, has_process=True)
         return replace(evidence, has_process=False) if self.stopped else evidence
+
+
+def _obstacle(peer: Peer, lease: LeaseStatus) -> Reason | None:
+    if peer.leads and lease.leader:  # the record is newer than the announcement
+        return None
+    obstacles = obstacles_of(peer)
+    if obstacles.store_down:
+        return Reason.STORE
+    if obstacles.is_stuck_in(lease.name):
+        return Reason.STUCK
+    return None
 
 
 def _merge_shards(by_shard: Sequence[Sequence[Problem]]) -> Iterator[Problem]:

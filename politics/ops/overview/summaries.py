@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from politics.health.status import LeaseState
+from politics.health.verdict import OBSTACLE_TEXTS, Reason
 from politics.ops.overview.row import ItemCounts, Row
 from politics.ops.overview.wording import iso_tick, iso_time
 from politics.peers.peer import Peer, normalize_hostname
@@ -11,7 +12,7 @@ from politics.worker.history.runs import CRASH_ERROR, DONE, SKIPPED
 
 def detail_lines(row: Row, wide: bool) -> Iterator[str]:
     """Yield the lines about a group, followed by one line per member."""
-    if row.feed_error:
+    if row.feed_error and row.unused:  # until then it is one of the problems
         yield row.feed_error
     if row.similar:
         yield f"did you mean {row.similar!r}?"
@@ -56,6 +57,11 @@ def _past_lines(row: Row, wide: bool) -> Iterator[str]:
     crashed = next((run for run in runs[:2] if run.error == CRASH_ERROR and run.host), None)  # before its rerun
     if crashed:
         yield f"{crashed.host}:{crashed.pid} crashed during the run of {iso_time(crashed.started.timestamp())}"
+    takeovers = [lease.takeover for lease in row.shards or [row.lease] if lease.takeover]
+    if takeovers:
+        last = max(takeovers, key=lambda takeover: takeover.at_ms)
+        when = iso_time(last.at_ms / 1000)
+        yield f"{last.successor} took over from {last.predecessor}, which had stopped responding, at {when}"
     just_succeeded = bool(runs) and runs[0].outcome == DONE
     if row.last_success and (wide or not just_succeeded):
         yield f"last successful run: {iso_time(row.last_success)}"
@@ -93,12 +99,16 @@ def _member_lines(row: Row, wide: bool) -> Iterator[str]:
             line += f" (fence {member.fence})"
         if assignment:
             line += f", on {assignment}"
-        yield f"{line}, {_store_of(member)}" if shows_stores else line
+        if shows_stores or row.obstacle(member) is Reason.STORE:
+            line += f", {_store_of(member)}"
+        yield line
     for who, assignment in assignments.items():
         yield f"{who} works, on {assignment}"
 
 
 def _role(member: Peer, row: Row, assignment: str) -> str:
+    if obstacle := row.obstacle(member):
+        return f"cannot lead: it {OBSTACLE_TEXTS[obstacle]}"
     if member.leads:
         return "last leader" if row.lease.state is LeaseState.SILENT else "leader"
     if assignment:
@@ -116,8 +126,20 @@ def process_lines(jobs: Sequence[Row], wide: bool) -> Iterator[str]:
     """Yield one line for each process of a scheduler, given the rows of its jobs."""
     for index, process in enumerate(jobs[0].processes):
         running = [job.group for job in jobs if job.processes[index].leads]
-        line = f"{process.host}:{process.pid} {'runs ' + ', '.join(running) if running else 'idle'}"
-        yield f"{line}, {_store_of(process)}" if wide or jobs[0].split else line
+        obstacles = {job.group: job.obstacle(job.processes[index]) for job in jobs}
+        stuck = [group for group, obstacle in obstacles.items() if obstacle is Reason.STUCK]
+        is_cut_off = Reason.STORE in obstacles.values()
+        facts = []
+        if running:
+            facts.append(f"runs {', '.join(running)}")
+        if stuck:
+            facts.append(f"cannot lead {', '.join(stuck)}: it {OBSTACLE_TEXTS[Reason.STUCK]}")
+        if is_cut_off:
+            facts.append(f"cannot lead: it {OBSTACLE_TEXTS[Reason.STORE]}")
+        line = f"{process.host}:{process.pid} {'; '.join(facts) or 'idle'}"
+        if wide or jobs[0].split or is_cut_off:
+            line += f", {_store_of(process)}"
+        yield line
 
 
 def store_errors(rows: Sequence[Row]) -> list[str]:

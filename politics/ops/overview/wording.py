@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from election.durations import format_duration
 from politics.health.status import JobKind, LeaseState, LeaseStatus
-from politics.health.verdict import Reason
+from politics.health.verdict import Reason, format_time
 from politics.ops.overview.row import Row
 from politics.runtime.outcome import CANCELED
 from politics.worker.cron import state as ticks
@@ -25,6 +25,7 @@ PROBLEM_LABELS = {
     Reason.OVERDUE: "overdue",
     Reason.FAILING: "failing",
     Reason.FAILED: "failing",
+    Reason.RETRYING: "retrying",
     Reason.ELSEWHERE: "different store",
 }
 """The state that is displayed for a group's worst problem. The other problems do not say what the job is doing."""
@@ -121,7 +122,7 @@ def iso_tick(instant_ms: int | None) -> str | None:
 
 def iso_time(seconds: float | None) -> str | None:
     """Format a Unix time as ISO 8601 in UTC, in whole seconds. Return None for an unknown time, which may be 0."""
-    return iso_tick(int(seconds) * 1000) if seconds else None
+    return format_time(seconds) if seconds else None
 
 
 def run_duration(seconds: float) -> str:

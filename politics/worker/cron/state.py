@@ -114,10 +114,20 @@ class Tick:
             return self.work
         return self.latest or NONE
 
+    def owner_name(self, lease_name: str) -> str | None:
+        """Return the name under which the writer announces itself, or None if it does not. See `owner`."""
+        if self.owner == len(lease_name):
+            return lease_name
+        scheduler = lease_name[: self.owner]
+        if scheduler.strip() and lease_name.startswith(f"{scheduler}/"):
+            return scheduler
+        return None
+
     def with_result(self, error: str, started_ms: int, cause: Cause = Cause.ERROR) -> "Tick":
         """Count a run that failed with `error`, or succeeded if that is empty."""
         if self.backfill is not None:
-            return replace(self, failures=replace(self.failures, interruptions=0, dropped=0))
+            dropped = self.failures.dropped if error else 0  # a backfill is how an operator makes up for those
+            return replace(self, failures=replace(self.failures, interruptions=0, dropped=dropped))
         tick = replace(self, failures=self.failures.after(error, cause))
         if error:
             return tick

@@ -46,6 +46,8 @@ this far in our future.
 """
 EARLIEST_VALID_CLOCK_MS = 1_735_689_600_000
 """2025-01-01. A clock that shows an earlier time has not been set since boot."""
+_DROP_REASONS = ("doubt", "deadline", "missed")
+"""The skips that monitoring reports. The others were ordered, or another run stands in for them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +237,7 @@ def _after_interruption(tick: Tick, rules: TickPolicy, situation: Situation) -> 
 
 def _add_skips(tick: Tick, missed: list[Skip]) -> Tick:
     """Return `tick` with the `missed` ticks added to those that have yet to be reported."""
-    dropped = sum(skip.count or 1 for skip in missed if skip.reason == "doubt")
+    dropped = sum(skip.count or 1 for skip in missed if skip.reason in _DROP_REASONS)
     skipped = shorten_skips([*tick.skipped, *missed])
     return replace(tick, failures=tick.failures.after_dropping(dropped), skipped=skipped)
 

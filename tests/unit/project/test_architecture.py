@@ -129,6 +129,8 @@ PURE = {
         "election/stores/quorum/cells.py",
         "election/stores/quorum/rules.py",
         "election/stores/redis/server_state.py",
+        "politics/health/readiness.py",
+        "politics/health/recent_run.py",
         "politics/health/status.py",
         "politics/health/verdict.py",
         "politics/integrations/beat_record.py",

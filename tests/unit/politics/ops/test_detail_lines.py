@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from politics.cli.status_view import render_status
 from politics.health.status import LeaseState, Trigger
 from politics.ops.overview.row import ItemCounts
 from politics.ops.overview.summaries import detail_lines
@@ -30,7 +31,7 @@ def details(polled, wide=False):
         ({"trigger": Trigger(EIGHT_O_CLOCK_MS)}, "2027-01-15T08:00:00Z pending"),
         ({"canceled": True}, "cancel pending"),
         ({"retry_at": NOON + 5}, "retry pending"),
-        ({"backfill": True, "tick_ms": EIGHT_O_CLOCK_MS}, "backfill of tick 2027-01-15T08:00:00Z"),
+        ({"work_before_backfill": "ran", "tick_ms": EIGHT_O_CLOCK_MS}, "backfill of tick 2027-01-15T08:00:00Z"),
     ],
 )
 def test_operator_requests_and_retries_are_listed(fields, expected):
@@ -59,8 +60,8 @@ def test_buckets_are_listed_by_number_also_for_a_worker_that_was_not_discovered(
 
 def test_feed_shows_its_error_and_only_counts_its_items():
     items = ItemCounts(None, 2, {"db:2": [4, 5]}, is_feed=True)
-    lines = details(row(items=items, feed_error="the source has failed")(NOON))
-    assert "the source has failed" in lines
+    lines = render_status([row(items=items, feed_error="the source has failed")(NOON)]).plain
+    assert lines.count("the source has failed") == 1
     assert "on 2 items" in lines
 
 

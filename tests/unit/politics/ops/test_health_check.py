@@ -19,7 +19,8 @@ from politics.ops.overview.health_check import (
     own_groups,
 )
 from politics.ops.overview.timeline import History
-from politics.peers.peer import SchedulerPeer
+from politics.peers.obstacles import Obstacles
+from politics.peers.peer import Peer, SchedulerPeer
 from politics.worker.slots import Failures, Slot, merge, next_turn, read_note
 from tests.support.overview import HANDED_OVER, LOCK, NOON, Sample, idle_job, row, shards, silent, two_stores
 
@@ -104,7 +105,7 @@ def test_ran_within_rejects_a_continuous_job_that_keeps_failing(failures: int, s
             row(paused=int(NOON) - 7 * 86400),
             1,
             "WARNING",
-            "mailer: Paused: scheduled runs are skipped. Since 2027-01-08T08:00:00Z.",
+            "mailer: Paused since 2027-01-08T08:00:00Z",
         ),
     ],
 )
@@ -131,10 +132,7 @@ def test_late_job_escalates_from_warning_to_critical(what: str) -> None:
         Status.CRITICAL,
         f"mailer: The next {what} is due, but the job has not started.",
     )
-    assert at(LATE_AFTER_SECONDS + 1, "done", paused=True) == (
-        Status.WARNING,
-        "mailer: Paused: scheduled runs are skipped.",
-    )
+    assert at(LATE_AFTER_SECONDS + 1, "done", paused=True)[0] is Status.WARNING
 
 
 def test_worst_incident_comes_first_and_the_list_is_truncated() -> None:
@@ -181,3 +179,29 @@ def test_consecutive_failures_are_counted_across_leaders() -> None:
     assert [merge(*pair).failures for pair in ((known, begun), (begun, known))] == [failures] * 2  # type: ignore[union-attr]
     for forged in ("2", -1, True, 2**60, None, math.inf):
         assert read_note({**note, "failures": forged}, 0.0, 60.0).failures == Failures()  # type: ignore[union-attr]
+
+
+@pytest.mark.parametrize(
+    "sample", [row(ok_ms=round(1000 * NOON)), row(pid=None), row(**CONTINUOUS), shards("mailer", State.HELD)]
+)
+def test_ran_within_reports_a_split_brain(sample: Sample) -> None:
+    assert check_recent_runs([sample(NOON)], 3600.0)[0] is not Status.CRITICAL
+    assert check_recent_runs([replace(sample(NOON), members=two_stores())], 3600.0)[0] is Status.CRITICAL
+
+
+def test_feed_that_stopped_with_an_error_fails_both_checks() -> None:
+    feed = row(**CONTINUOUS, state=State.OPEN, feed_error="item 2 cannot be sent")
+    for status, text in (check(feed, named=False), check_recent_runs([feed(NOON)], 3600.0)):
+        assert status is Status.CRITICAL
+        assert "item 2" in text
+
+
+def test_member_of_an_older_release_without_a_store_does_not_excuse_a_free_lease() -> None:
+    members = (Peer("mailer", "b", "db", 2),)
+    assert check(idle_job("mailer", owner=6, members=members), after=60)[0] is Status.CRITICAL
+    assert check(idle_job("mailer", owner=6, members=members, state=State.HELD))[0] is Status.OK
+
+
+def test_record_overrules_a_leader_that_still_announces_an_outage() -> None:
+    leader = Peer("mailer", "a", "web", 1, fence=7, _obstacles=Obstacles(store_down=True))
+    assert check(row(members=(leader,)))[0] is Status.OK
