@@ -1,18 +1,28 @@
 # Prometheus alerts for workers that run with `--metrics-port` or a `Monitor`. Add this file to `rule_files`. The workers
 # export the same verdict as `politics status --check`, and these rules only decide how long a problem may last.
-# If one Prometheus scrapes several environments with the same group names, add your own label to each `by (...)`, or
-# their stores will count as a split brain.
+# If one Prometheus scrapes several environments with the same group names, add your own label to each `by (...)` and
+# `on (...)`, or their stores will count as a split brain.
 # Test with: promtool test rules tests/alerts.yaml
 groups:
   - name: politics
     rules:
       - alert: PoliticsNoWorker
-        # Dead processes export no metrics, so compare with the groups seen in the last day.
-        expr: count by (group) (max_over_time(politics_is_leader[1d])) unless count by (group) (politics_is_leader)
+        # Dead processes export no metrics, so compare with the last day. A job or a shard that has disappeared from a
+        # live worker was removed on purpose. The part after `or` is for releases without `politics_group_info`.
+        expr: |
+          count by (group) (label_replace(
+            count by (member_of) (max_over_time(politics_group_info[1d]) unless on (group) politics_is_leader)
+              unless on (member_of) politics_group_info,
+            "group", "$1", "member_of", "(.+)"
+          ))
+          or count by (group) (max_over_time(politics_is_leader[1d]))
+            unless on (group) (politics_is_leader or max_over_time(politics_group_info[1d]))
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.group }}: no worker can be scraped. All may be down. Run `politics status --check`."
+          summary: >-
+            {{ $labels.group }}: no worker can be scraped. All may be down: run `politics status --check`.
+            If you have removed or renamed the group, silence this alert for a day, after which it ends.
       - alert: PoliticsStoreUnreachable
         expr: count by (group) (politics_problem{reason="store"})
         for: 1m
@@ -51,17 +61,24 @@ groups:
         annotations:
           summary: "{{ $labels.group }}: {{ $labels.instance }} is blocked by a job that lost its lease. Restart it."
       - alert: PoliticsNothingDone
-        # For a daily schedule. For interval workers, replace 26 hours with two or three times `iteration_length`.
-        # The window remembers a success that the store has lost.
-        expr: time() - (max by (group) (max_over_time(politics_last_success_timestamp_seconds[7d])) > 0) > 26 * 3600
+        # A job that runs often makes up for a bad run by itself, and each success restarts the delay. The first window
+        # bridges a deployment.
+        expr: |
+          max by (group) (max_over_time(politics_problem{reason=~"failed|failing|dropped|overdue|hanging"}[5m]))
+            unless on (group) politics_problem{reason="paused"}
+            unless on (group) changes(politics_last_success_timestamp_seconds[9m]) > 0
+        for: 2h
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.group }}: no successful run for {{ $value | humanizeDuration }}."
+          summary: >-
+            {{ $labels.group }}: a run has failed, hung or been skipped, and none has succeeded since.
+            Run `politics status`, and `politics trigger` once the cause is fixed.
       - alert: PoliticsNeverDone
-        # The alert above misses a job that has never succeeded.
-        expr: >-
-          max by (group) (max_over_time(politics_consecutive_failures[5m])) > 0
-          unless max by (group) (max_over_time(politics_last_success_timestamp_seconds[7d])) > 0
+        # A job that has never worked is unlikely to recover, so it gets less time.
+        expr: |
+          max by (group) (max_over_time(politics_problem{reason=~"failed|failing"}[5m]))
+            unless on (group) politics_problem{reason="paused"}
+            unless on (group) max_over_time(politics_last_success_timestamp_seconds[5m]) > 0
         for: 1h
         labels: {severity: critical}
         annotations:

@@ -15,7 +15,17 @@ tests:
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
             exp_annotations:
-              summary: "mailer: no worker can be scraped. All may be down. Run `politics status --check`."
+              summary: >-
+                mailer: no worker can be scraped. All may be down: run `politics status --check`.
+                If you have removed or renamed the group, silence this alert for a day, after which it ends.
+
+  - name: the shop is rolled back to a release without politics_group_info
+    interval: 1m
+    input_series:
+      - {series: 'politics_group_info{group="shop/bill", member_of="shop", instance="a"}', values: "1x10 stale"}
+      - {series: 'politics_is_leader{group="shop/bill", instance="a"}', values: "0x30"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: PoliticsNoWorker}
 
   - name: the store of shop/bill goes down; that of the report has a blip
     interval: 1m
@@ -99,25 +109,32 @@ tests:
           - exp_labels: {group: export, instance: b, severity: critical}
             exp_annotations: {summary: "export: b is blocked by a job that lost its lease. Restart it."}
 
-  - name: the mailer was last done at the beginning, and the store has lost that; the report has never been due
-    interval: 1h
+  - name: the mailer has failed; so has the export, which is paused; the report is always overdue, but succeeds
+    interval: 1m
     input_series:
-      - {series: 'politics_last_success_timestamp_seconds{group="mailer", instance="a"}', values: "0 3600x9 0x30"}
-      - {series: 'politics_last_success_timestamp_seconds{group="report", instance="a"}', values: "0x40"}
+      - {series: 'politics_problem{group="mailer", reason="failed", instance="a"}', values: "1x60 stale"}
+      - {series: 'politics_problem{group="mailer", reason="failed", instance="b"}', values: "_x63 1x90"}
+      - {series: 'politics_problem{group="export", reason="failed", instance="a"}', values: "1x150"}
+      - {series: 'politics_problem{group="export", reason="paused", instance="a"}', values: "1x150"}
+      - {series: 'politics_problem{group="report", reason="overdue", instance="a"}', values: "1x150"}
+      - {series: 'politics_last_success_timestamp_seconds{group="report", instance="a"}', values: "1x70 4200x80"}
     alert_rule_test:
-      - {eval_time: 26h, alertname: PoliticsNothingDone}
-      - eval_time: 28h
+      - {eval_time: 119m, alertname: PoliticsNothingDone}
+      - eval_time: 121m
         alertname: PoliticsNothingDone
         exp_alerts:
           - exp_labels: {group: mailer, severity: critical}
-            exp_annotations: {summary: "mailer: no successful run for 1d 3h 0m 0s."}
+            exp_annotations:
+              summary: >-
+                mailer: a run has failed, hung or been skipped, and none has succeeded since.
+                Run `politics status`, and `politics trigger` once the cause is fixed.
 
   - name: the first run of the mailer has failed; the report has failed after a success
     interval: 1m
     input_series:
-      - {series: 'politics_consecutive_failures{group="mailer", instance="a"}', values: "0x9 1x30 stale _ 1x90"}
+      - {series: 'politics_problem{group="mailer", reason="failed", instance="a"}', values: "_x10 1x30 stale _ 1x90"}
       - {series: 'politics_last_success_timestamp_seconds{group="mailer", instance="a"}', values: "0x120"}
-      - {series: 'politics_consecutive_failures{group="report", instance="a"}', values: "0x9 1x120"}
+      - {series: 'politics_problem{group="report", reason="failed", instance="a"}', values: "_x10 1x120"}
       - {series: 'politics_last_success_timestamp_seconds{group="report", instance="a"}', values: "60x120"}
     alert_rule_test:
       - {eval_time: 1h, alertname: PoliticsNeverDone}

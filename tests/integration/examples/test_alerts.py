@@ -104,9 +104,9 @@ def test_alerts_fire_when_they_should() -> None:
 
 
 def quick_rules() -> str:
-    """Return the rules with 3 s for each minute, and 20 s for the delays of hours."""
+    """Return the rules with 3 s for each minute, and 10 s for the delays of hours."""
     rules = re.sub(r"\b(\d)m\b", lambda minutes: f"{3 * int(minutes[1])}s", RULES)
-    return rules.replace("for: 1h", "for: 20s").replace("26 * 3600", "20")
+    return re.sub(r"for: \dh", "for: 10s", rules)
 
 
 def fired(prometheus: Prometheus) -> set[tuple[str, str]]:
