@@ -35,7 +35,10 @@ class SourceFile(File):
         """The page's Markdown. It ranks below the guides in search."""
         path = Path(self.src_dir, self.src_uri)
         code = f"~~~~~~ {path.suffix.removeprefix('.')}\n{path.read_text(encoding='utf-8')}\n~~~~~~"
-        return f"---\nsearch: {{boost: 0.3}}\n---\n# {self.src_uri}\n\n{code}\n"
+        search = "boost: 0.3"
+        if self.src_uri.startswith(("politics/", "election/", "discovery/")):
+            search = "exclude: true"  # the API reference has the same text
+        return f"---\nsearch: {{{search}}}\n---\n# {self.src_uri}\n\n{code}\n"
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
