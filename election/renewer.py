@@ -340,6 +340,11 @@ class LeaseRenewer:
             log.exception("%s: cannot poll the lease", term.name)
         return now + interval, 0
 
+    def _oldest_ttl(self) -> float:
+        """Return the TTL of the oldest term, or infinity if there is none."""
+        with self._lock:
+            return next((term.ttl for term in self._watches), math.inf)
+
     def _run(self) -> None:
         while True:
             self._wake.clear()
@@ -350,10 +355,17 @@ class LeaseRenewer:
                         self._thread = None
                         return
                 continue
+            ttl = self._oldest_ttl()
             started = self._clock.now()  # later than `next_due` if the store was slow
             self._clock.wait(self._wake, next_due - started)
             late = self._clock.now() - max(started, next_due)
-            if late > STALL_LOG_SECONDS:
+            if late > max(STALL_LOG_SECONDS, ttl * 2 / 3):  # a lease is renewed with that much left
+                message = (
+                    "this process stalled for %.1f s, long enough to lose a lease: it was suspended or starved of CPU "
+                    "time. If a job of a TokenWorker or Scheduler holds the GIL for that long, set isolate_runs=True"
+                )
+                log.warning(message, late)
+            elif late > STALL_LOG_SECONDS:
                 log.info("this process stalled for %.1f s: it was suspended or starved of CPU time", late)
 
 

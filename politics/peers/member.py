@@ -8,6 +8,7 @@ from election import BadPolicy, Candidate, Register
 from election.durations import Duration
 from politics.name_clash import check_name_clash
 from politics.peers.peer import Peer, PeerChange
+from politics.runtime import inside_run
 from politics.runtime.familiar_names import advise_on_keywords
 from politics.settings import heartbeat
 
@@ -35,6 +36,7 @@ class Member:
         With a network store, this also reads the store, waiting up to a second. The result is empty while this worker
         is stopped or has `announce=False`.
         """
+        inside_run.reject("peers()", "Call it in on_elected, and keep the result on self")
         run = self._run
         if not run or not run.announcer:
             return ()
@@ -55,6 +57,7 @@ class Member:
             TypeError: `callback` is not a regular callable.
             BadPolicy: the worker has `announce=False`, so it discovers no peers.
         """
+        inside_run.reject("watch_peers()", "Call it before the worker starts")
         check_name_clash("discovery")
         from politics.peers.watch import watch  # deferred, because it loads mDNS
 

@@ -5,6 +5,7 @@ import inspect
 from collections.abc import Awaitable, Callable
 
 from election import LeaseTerm
+from politics.runtime import inside_run
 from politics.runtime.protocols import TermT, WorkTerm
 from politics.runtime.validation import is_async
 
@@ -40,9 +41,11 @@ def awaiting_result(call: Callable[[TermT], object], *, stays: bool = False) -> 
 
 
 def _await(result: Awaitable[object], term: WorkTerm, stays: bool) -> object:
-    from politics.runtime.event_loop import as_blocking  # only async jobs need asyncio
+    from politics.runtime.event_loop import as_blocking, run_in_own_loop  # only async jobs need asyncio
 
     async def adapt() -> object:
         return await result
 
+    if inside_run.is_run_process:
+        return run_in_own_loop(result if inspect.iscoroutine(result) else adapt(), term)
     return as_blocking(lambda _term: result if inspect.iscoroutine(result) else adapt(), stays=stays)(term)

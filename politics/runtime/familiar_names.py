@@ -66,6 +66,8 @@ def advise_on_keywords(keywords: Mapping[str, object], known: Collection[str]) -
         return f"Write every(timedelta({units})), or pass text such as '5m'"
     if "expression" in known and _CRON_FIELDS.intersection(unknown):
         return "Write a cron expression, as in cron('30 3 * * *') for 03:30 every day"
+    if "isolate_runs" in unknown:
+        return "Only TokenWorker and Scheduler support isolate_runs"
     for name in unknown:
         if SETTING_FOR.get(name) in known:
             return f"Instead of {name}, write {_spelling(name)}"

@@ -184,6 +184,12 @@ def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], w
             raise BadPolicy(f"{name} of {owner} is an async function, but is never awaited. Use `def`")
 
 
+def reject_isolate_runs(worker: object, api: str) -> None:
+    """Raise `BadPolicy` if the setting is on for a worker of the kind `api`, which does not support it."""
+    if getattr(worker, "isolate_runs", False):
+        raise BadPolicy(f"{api} does not support isolate_runs; only TokenWorker and Scheduler do. Remove it")
+
+
 def check_duration(setting: str, value: Any) -> float:
     """Return a duration in seconds. Raises `BadPolicy` unless it is positive and at most a year."""
     seconds: float | None = to_seconds(value, setting, positive=True, maximum=YEAR_SECONDS)

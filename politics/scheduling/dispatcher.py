@@ -28,6 +28,7 @@ from politics.worker.executor import Work, WorkExecutor
 from politics.worker.history.recorder import RunRecorder
 from politics.worker.history.writer import HistoryWriter
 from politics.worker.iteration import IterationRunner, RunResult
+from politics.worker.pause_log import PauseLog
 from politics.worker.preference import Preference
 from politics.worker.yielding import Health, failure_backoff, rerun_pause
 
@@ -76,6 +77,7 @@ class JobWatch(LeaseWatch):
         self.agenda = TickAgenda(job.rules, policy, clock, server.remembers, address_of(server))
         self.recorder = RunRecorder(job.name, history)
         self.health = Health()
+        self._pause_log = PauseLog(job.name)
         self.preference = Preference(priority, clock)
         self.assignment: Assignment | None = None
         self.due = math.inf
@@ -103,6 +105,7 @@ class JobWatch(LeaseWatch):
         self.agenda.learn(view, me)
         self.recorder.observe(view, me)
         self.preference.observe(view.record)
+        self._pause_log.observe(view.record)
         # If our takeover has landed after a timeout, the record already names our assignment, so keep it.
         if self.assignment is None or not is_own_takeover(view, me):
             self.assignment = self.agenda.take(view)
@@ -193,6 +196,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
     """
 
     kind = "scheduler"
+    can_isolate = True
 
     def __init__(
         self,
@@ -255,7 +259,7 @@ class Dispatcher(MultiLeaseRun[JobWatch]):
 
     def _main(self) -> None:
         if self._announcer:
-            self._announcer.join()
+            self._announcer.join(lambda: {name: self.observation(name) for name in self._watch_of})
         super()._main()
 
     def _log_start(self) -> None:

@@ -18,6 +18,7 @@ from politics.runtime.validation import (
     check_duration,
     check_job,
     check_misspellings,
+    reject_isolate_runs,
     time_limit_of,
 )
 from politics.settings import choose_store, open_store
@@ -100,6 +101,7 @@ class ShardWorker(Member, Daemon):
         check_misspellings(self, ShardWorker, METHODS)
         self._effective_time_limit = time_limit_of(self, set_options(self, options, ShardOptions))
         _check_options(self)
+        reject_isolate_runs(self, "ShardWorker")
         self.policy = _lease_policy(total_seconds(self.lease_ttl, "lease_ttl"), self.fast_failover)
         self._register = open_store(choose_store(self.store, self.servers))
         self._record_settings()

@@ -72,6 +72,7 @@ class SharedRun(TokenRun):
     """
 
     delegates_work = True
+    can_isolate = False
     network: Callable[[Endpoint, Clock, LeasePolicy], Network] = Network
     """Creates the networking. Tests substitute an in-memory version."""
 

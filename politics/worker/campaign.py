@@ -86,6 +86,7 @@ class TokenRun(LeaseRun):
     """
 
     rehearsed = True
+    can_isolate = True
     delegates_work = False
     """Whether the job only hands out work. Its failures are then not this worker's, and a rerun would not help."""
 

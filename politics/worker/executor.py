@@ -3,9 +3,11 @@
 It records nothing in the store. Its caller does that with the `Outcome`: see `iteration.py`.
 """
 
+import abc
 import functools
 import logging
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any
 
 from election import Event, LeadershipLost
@@ -13,7 +15,7 @@ from election.durations import format_duration
 from election.events import EventKind, OnEvent, emit_event
 from politics.runtime.outcome import CANCELED, Ending, Outcome, classify_before_job, without_exit
 from politics.runtime.supervisor import JobSupervisor
-from politics.runtime.time_limits import Limits
+from politics.runtime.time_limits import JobProcess, Limits
 from politics.worker.attempts import Retry
 from politics.worker.history.recorder import RunRecorder
 from politics.worker.term import Term
@@ -21,6 +23,18 @@ from politics.worker.term import Term
 log = logging.getLogger("politics")
 
 Work = Callable[[Term], object]
+
+
+class JobInProcess(abc.ABC):
+    """A `Work` that gets a new process for each run. See `isolated/`."""
+
+    @abc.abstractmethod
+    def new_run(self, term: Term) -> JobProcess:
+        """Return one run of the job, which has not started."""
+
+    def __call__(self, term: Term) -> None:
+        """Run the job once."""
+        self.new_run(term).run()
 
 
 def is_done(ending: Ending, retry: bool | Retry, *, reruns_left: bool) -> bool:
@@ -81,16 +95,20 @@ class WorkExecutor:
         fields = self.report_start(term)
         if self.hook_exit:
             return classify_before_job(self.hook_exit, "on_event", stopped=term.lost.is_set())
-        job = functools.partial(self._call_job, term, fields)
+        if isinstance(self._work, JobInProcess):
+            limits = replace(limits, process=self._work.new_run(term))
+        job = functools.partial(self._call_job, term, fields, limits.process)
         # The outcome must not be kept in a variable here: its traceback refers to this frame, which would be a cycle.
         if self._may_exit:
             return self._supervisor.call(job, term._lease, term.label, limits)
         return without_exit(self._supervisor.call(job, term._lease, term.label, limits))
 
-    def _call_job(self, term: Term, fields: dict[str, Any]) -> object:
+    def _call_job(self, term: Term, fields: dict[str, Any], process: JobProcess | None) -> object:
         term.check()  # the term may have ended already, or during `on_event`
         attempt = _describe_attempt(term)
         log.info("%s: running %s%s (fence %d)", self.group, term.label, attempt, term.fence, extra=fields)
+        if process:
+            return process.run()
         return self._work(term)
 
     def report_start(self, term: Term) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""An application with one ordinary job: `python ordinary_jobs.py JOB process|start OPTIONS_AS_JSON`.
+"""An application with one ordinary job: `python ordinary_jobs.py JOB process|start|isolated OPTIONS_AS_JSON`.
 
 The job's child process creates the file `working`, and works until the file `release` exists. Events go to `events`.
 """
@@ -122,7 +122,7 @@ def serve(worker, job):
 if __name__ == "__main__":
     chosen = globals()[sys.argv[1]]
     configured = Worker(**json.loads(sys.argv[3]))
-    if sys.argv[2] == "process":
-        configured.process(chosen)
-    else:
+    if sys.argv[2] == "start":
         serve(configured, chosen)
+    else:
+        configured.process(chosen)

@@ -17,21 +17,22 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux list
 JOBS = ("run", "polled", "trap", "awaited", "psql", "pool", "fork", "spawn", "forkserver")
 STOPS_WHEN_ASKED = ("polled", "awaited")
 TROUBLES = ("none", "time_limit", "outage", "sigterm")
-MODES = ("process", "start")
+MODES = ("process", "start", "isolated")
 QUICK_CELLS = [
     ("run", "outage", "start"),
     ("polled", "sigterm", "start"),
     ("trap", "sigterm", "process"),
     ("fork", "time_limit", "start"),
+    ("trap", "sigterm", "isolated"),
 ]
 
 
 def check_cell(job, trouble, mode, request):
     folder = request.getfixturevalue("tmp_path")
-    options = {"grace": DEADLINE if job in STOPS_WHEN_ASKED else 0.5}
+    options = {"grace": DEADLINE if job in STOPS_WHEN_ASKED else 0.5, "isolate_runs": mode == "isolated"}
     if trouble == "outage":
         server = request.getfixturevalue("own_memcached")
-        options |= {"store": server.url, "lease_ttl": 3}
+        options |= {"store": server.url, "lease_ttl": 6 if mode == "isolated" else 3}
     else:
         options["store"] = request.getfixturevalue("old_store")
 
@@ -76,7 +77,7 @@ def expected_exit(job, trouble, mode):
     """Return the application's exit status, or None if it stays up."""
     if mode == "start" or trouble in ("none", "outage"):
         return None
-    if job not in STOPS_WHEN_ASKED:
+    if job not in STOPS_WHEN_ASKED and mode != "isolated":
         return 124
     return 0 if trouble == "sigterm" else None
 

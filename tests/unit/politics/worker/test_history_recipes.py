@@ -43,7 +43,7 @@ def test_sentry_gets_one_pair_of_check_ins_per_tick():
     scope = sentry_sdk.get_global_scope()
     scope.set_client(sentry_sdk.Client(dsn="", transport=InMemory(), default_integrations=False))
     try:
-        with Rehearsal() as test:
+        with Rehearsal() as test, patch.object(sentry_sdk, "init"):
             test.two_workers(recipe("sentry_sdk")["jobs"])
             test.clock.advance(330)
     finally:

@@ -1,0 +1,61 @@
+"""The nameless files that a worker shares with a run. Unlike a pipe, a file never makes one wait for the other."""
+
+import contextlib
+import mmap
+import os
+import signal
+import sys
+from typing import NamedTuple, Self
+
+DEADLINE_BYTES = 8
+STACK_SIGNAL = signal.SIGURG
+"""Makes a run write its stack. It is ignored by default, so it does no harm while the interpreter starts."""
+
+
+class SharedFiles(NamedTuple):
+    """The files' descriptors, which are the same in both processes."""
+
+    request: int
+    """What to load and run."""
+    deadline: int
+    """When the run will be killed. A message would be stale after the job has held the GIL."""
+    stack: int
+    """Where the job was when it crashed or hung, from `faulthandler`."""
+    report: int
+    """How the job has ended."""
+
+    @classmethod
+    def create(cls, resources: contextlib.ExitStack) -> Self:
+        """Create the files, to be closed with `resources`."""
+        descriptors = []
+        for _ in cls._fields:
+            descriptors.append(_nameless_file())
+            resources.callback(os.close, descriptors[-1])
+        files = cls(*descriptors)
+        write(files.deadline, bytes(DEADLINE_BYTES))
+        return files
+
+    def map_deadline(self, resources: contextlib.ExitStack) -> "memoryview[float]":
+        """Return the deadline, as an array of one number in shared memory."""
+        memory = resources.enter_context(mmap.mmap(self.deadline, DEADLINE_BYTES))
+        return resources.enter_context(memoryview(memory).cast("d"))
+
+
+def read(descriptor: int) -> bytes:
+    """Return what a file contains so far."""
+    return os.pread(descriptor, os.fstat(descriptor).st_size, 0)
+
+
+def write(descriptor: int, data: bytes) -> None:
+    """Append to a file."""
+    with open(descriptor, "wb", closefd=False) as file:
+        file.write(data)
+
+
+def _nameless_file() -> int:
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):  # a container may have no writable directory
+        return os.memfd_create("politics-run")
+    import tempfile
+
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())

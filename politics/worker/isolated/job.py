@@ -1,0 +1,140 @@
+"""`IsolatedJob`: calls a job in a new process. To the supervisor that is an ordinary call, but it can be killed."""
+
+import contextlib
+import logging
+import math
+from collections.abc import Sequence
+
+from election import BadPolicy, LeaseTerm
+from election.clock import uptime
+from election.runtime.loggers import warn_once
+from politics.runtime.error_text import describe
+from politics.runtime.outcome import JobKilled
+from politics.worker.executor import JobInProcess, Work
+from politics.worker.isolated.process import RunProcess
+from politics.worker.isolated.program import RunReport, make_request
+from politics.worker.isolated.timing import RunDeadlines, deadlines_before
+from politics.worker.term import Term
+
+log = logging.getLogger("politics")
+
+CHECK_SECONDS = 0.05
+"""How often the worker passes the state of its lease on to a run."""
+EXIT_SECONDS = 5.0
+"""How long a run may take for its threads and exit handlers, after the job has ended."""
+HELPER_EXIT_SECONDS = 0.5
+"""How long after a run its helpers may exit, such as the resource tracker of `multiprocessing`."""
+LOAD_SECONDS = 120.0
+"""How long `check_loadable` waits for the application's imports."""
+NOT_RENEWED = "the lease was not renewed in time"
+
+
+def check_loadable(jobs: Sequence[Work], worker: object) -> None:
+    """Raise `BadPolicy` now, rather than at 3 a.m., unless a new process can load the jobs."""
+    request = make_request(jobs, worker, None)
+    try:
+        with contextlib.ExitStack() as resources:
+            process = RunProcess(resources, request, uptime() + LOAD_SECONDS, None)
+            exit_by = math.inf
+            while not process.has_exited(CHECK_SECONDS) and uptime() < exit_by:
+                if process.has_reported:
+                    exit_by = min(exit_by, uptime() + EXIT_SECONDS)
+            if error := process.report().error:
+                raise error.unpack()
+    except (Exception, SystemExit) as cause:
+        raise BadPolicy(
+            f"isolate_runs cannot load the job in a new process: {describe(cause)}. "
+            "The job must be defined at the top level of a file that can be imported, outside the main guard"
+        ) from cause
+
+
+class IsolatedJob(JobInProcess):
+    """A job of the worker or scheduler `worker`."""
+
+    def __init__(self, job: Work, worker: object) -> None:
+        self._job = job
+        self._worker = worker
+
+    def new_run(self, term: Term) -> "IsolatedRun":
+        """Return one run of the job, which has not started."""
+        return IsolatedRun(self._job, self._worker, term)
+
+
+class IsolatedRun:
+    """One run, as a `JobProcess`."""
+
+    def __init__(self, job: Work, worker: object, term: Term) -> None:
+        assert isinstance(term._lease, LeaseTerm)
+        self._job = job
+        self._worker = worker
+        self._term = term
+        self._lease = term._lease
+        self._must_die = False
+        self._report = RunReport(None)
+
+    def run(self) -> None:
+        """Call the job, and raise what it raises, or `JobKilled`. None of its processes is left afterwards."""
+        request = make_request(self._job, self._worker, self._term)
+        mark = self._lease.crash_mark.descriptor if self._lease.crash_mark else None
+        with contextlib.ExitStack() as resources:
+            deadlines = self._deadlines()
+            process = RunProcess(resources, request, deadlines.kill_at, mark)
+            has_exited = self._wait(process, deadlines)
+            self._report = self._end(process, has_exited=has_exited)
+        for name in sorted(self._report.changed_attributes):
+            message = "%s: with isolate_runs, the job's change to self.%s is lost; keep it in a database or a file"
+            warn_once(log, message, self._term.name, name)
+        if self._report.error:
+            raise self._report.error.unpack()
+
+    def kill(self) -> None:
+        """Make `run` kill the job. Thread-safe, and does not wait."""
+        self._must_die = True
+
+    def has_used_children(self) -> bool:
+        """Return whether the job has started processes of its own."""
+        return self._report.has_used_children
+
+    def _deadlines(self) -> RunDeadlines:
+        now = uptime()  # before `remaining`, so that a pause in between can only bring the deadlines forward
+        return deadlines_before(now + self._lease.remaining(), self._lease.ttl)
+
+    def _wait(self, process: RunProcess, deadlines: RunDeadlines) -> bool:
+        """Keep the run in step with the lease. Return True when it exits, or False when it has to be killed."""
+        lease = self._lease
+        exit_by = math.inf
+        while True:
+            has_exited = process.has_exited(wait=min(CHECK_SECONDS, lease.ttl / 30))
+            if uptime() < deadlines.kill_at:  # otherwise the watchdog has acted while this process was frozen
+                deadlines = self._deadlines()
+            now = uptime()
+            if now >= deadlines.ask_at:
+                lease.ask_to_stop(NOT_RENEWED)
+            process.set_deadline(deadlines.kill_at)
+            if lease.lost.is_set():
+                process.ask_to_stop(lease.reason)
+            if process.has_reported:
+                exit_by = min(exit_by, now + EXIT_SECONDS)
+            if has_exited or self._must_die or now >= min(deadlines.end_at, exit_by):
+                return has_exited
+
+    def _end(self, process: RunProcess, *, has_exited: bool) -> RunReport:
+        """End what is left of the run, and log that afterwards: a slow log handler must not delay it."""
+        name = self._term.name
+        label = self._term.label
+        if process.has_reported:
+            has_leftovers = not has_exited or process.has_processes(wait=HELPER_EXIT_SECONDS)
+            report = process.report()
+            if has_leftovers:
+                log.warning("%s: ended the threads or processes that %s left running (isolate_runs)", name, label)
+            return report
+        if not has_exited:
+            process.dump_stack()
+        try:
+            return process.report()
+        except JobKilled as killed:
+            if self._lease.lost.is_set():
+                log.warning("%s: killed %s: %s%s", name, label, self._lease.reason, process.where())
+            else:
+                log.error("%s: %s crashed: %s%s", name, label, killed, process.where())
+            raise

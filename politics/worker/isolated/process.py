@@ -1,0 +1,171 @@
+"""`RunProcess`: the interpreter of one run, in a session of its own, and the watchdog that guards it.
+
+It is never forked, because the worker has threads and open connections.
+"""
+
+import contextlib
+import os
+import pickle
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+from election.clock import uptime
+from politics.runtime import watchdog
+from politics.runtime.deadline_guard import DeadlineGuard
+from politics.runtime.outcome import JobKilled
+from politics.runtime.process_tree import POLL_SECONDS, TERMINATE_SECONDS
+from politics.worker.isolated.files import STACK_SIGNAL, SharedFiles, read, write
+from politics.worker.isolated.logs import receive_records
+from politics.worker.isolated.program import RunReport, RunRequest
+
+STACK_SECONDS = 0.5
+"""The longest wait for a run to write its stack."""
+LAST_RECORDS_SECONDS = 1.0
+"""The longest wait for the log's connection to end. A daemon that the job has forked may keep it open."""
+_SCRIPT = "import sys; sys.path[:] = sys.argv[2:]; from politics.worker.isolated.child import main; main()"
+_OWN_FRAMES = (f'File "{Path(__file__).parents[2]}{os.sep}', 'File "<string>"')
+
+
+class RunProcess:
+    """Starts a run. Its processes and files are gone once `resources` has been closed. Not thread-safe.
+
+    Args:
+        resources: collects what has to be closed.
+        request: what to run.
+        deadline: see `set_deadline`.
+        mark: the descriptor of the lease's crash mark. The run inherits its lock too, in case the watchdog is killed.
+    """
+
+    def __init__(self, resources: contextlib.ExitStack, request: RunRequest, deadline: float, mark: int | None) -> None:
+        self._files = SharedFiles.create(resources)
+        self._deadline = self._files.map_deadline(resources)
+        self._guard = resources.enter_context(contextlib.closing(DeadlineGuard(mark)))
+        self._log, theirs = socket.socketpair()
+        resources.enter_context(self._log)
+        with theirs:
+            self._child = resources.enter_context(_spawn([theirs.fileno(), *self._files], mark))
+        self._was_asked = False
+        self._groups = set[int]()
+        self._log.settimeout(None)  # the application may have set a default
+        self._log_has_ended = threading.Event()
+        # On a thread, because a slow log handler must not delay the next deadline.
+        threading.Thread(target=self._read_log, name="politics-run-log", daemon=True).start()
+        resources.callback(self._close_log)
+        resources.callback(self._end)
+        self.set_deadline(deadline)
+        write(self._files.request, pickle.dumps(request))
+        self._send_line("start")
+
+    def set_deadline(self, deadline: float) -> None:
+        """Set the time, on `uptime`, at which the run is killed even if this process is frozen by then."""
+        self._deadline[0] = deadline
+        if not self._guard.arm(self._child.pid, deadline):
+            self._child.kill()
+
+    def ask_to_stop(self, reason: str) -> None:
+        """Set the job's `term.lost`."""
+        if not self._was_asked:
+            self._was_asked = True
+            self._send_line(reason)
+
+    def _send_line(self, line: str) -> None:
+        assert self._child.stdin
+        with contextlib.suppress(OSError):  # it has exited
+            self._child.stdin.write(f"{line}\n".encode(errors="replace"))
+
+    def has_exited(self, wait: float) -> bool:
+        """Wait up to `wait` seconds, and return whether the job's own process has exited."""
+        if self._log_has_ended.wait(wait):  # which it does just before the exit
+            time.sleep(POLL_SECONDS)
+        return self._child.poll() is not None
+
+    @property
+    def has_reported(self) -> bool:
+        """Whether the job has returned or raised."""
+        return os.fstat(self._files.report).st_size > 0
+
+    def report(self) -> RunReport:
+        """End the run, and return how its job has ended. Raises `JobKilled` if it had not."""
+        self._end()
+        with contextlib.suppress(EOFError, pickle.UnpicklingError):
+            report: RunReport = pickle.loads(read(self._files.report))
+            return report
+        raise JobKilled(self._child.wait())
+
+    # Where the job is.
+
+    def dump_stack(self) -> None:
+        """Have the run write its stack. That works even while the job holds the GIL."""
+        self._child.send_signal(STACK_SIGNAL)
+        end = uptime() + min(STACK_SECONDS, (self._deadline[0] - uptime()) / 2)
+        while b'"<string>"' not in read(self._files.stack) and uptime() < end:  # the outermost frame comes last
+            time.sleep(POLL_SECONDS)
+
+    def where(self) -> str:
+        """Return a log message suffix with the job's stack after a crash or `dump_stack`, or an empty string."""
+        lines = map(str.strip, read(self._files.stack).decode(errors="replace").splitlines())
+        frames = [line for line in lines if line.startswith("File ") and not line.startswith(_OWN_FRAMES)]
+        if not frames:
+            return ""
+        return ". It was at " + ", called from ".join(frame.removeprefix("File ") for frame in frames)
+
+    # Ending the run.
+
+    def has_processes(self, wait: float) -> bool:
+        """Wait up to `wait` seconds for all of the run's processes to exit, and return whether any is left."""
+        end = uptime() + wait
+        while self._child.poll() is None or self._has_commands():
+            if uptime() >= end:
+                return True
+            time.sleep(POLL_SECONDS)
+        return False
+
+    def _has_commands(self) -> bool:
+        groups = self._signal(0)
+        return bool(groups) and (sys.platform != "linux" or watchdog.any_running(groups))
+
+    def _signal(self, signum: int) -> set[int]:
+        """Signal the run's process groups, and return those that exist."""
+        self._groups |= watchdog.groups_of(self._child.pid)
+        for group in sorted(self._groups):
+            try:
+                os.killpg(group, signum)
+            except OSError:
+                self._groups.discard(group)
+        return self._groups
+
+    def _end(self) -> None:
+        """Kill the job, and only then end its commands, so that it cannot react to that."""
+        if not self._signal(0):  # also finds the groups that only the job links to the run
+            return
+        self._child.kill()
+        self._signal(signal.SIGTERM)
+        if self.has_processes(wait=min(TERMINATE_SECONDS, self._deadline[0] - uptime())):
+            self._signal(signal.SIGKILL)
+            self.has_processes(wait=TERMINATE_SECONDS)
+
+    # The log.
+
+    def _read_log(self) -> None:
+        try:
+            receive_records(self._log)
+        finally:
+            self._log_has_ended.set()
+
+    def _close_log(self) -> None:
+        if not self._log_has_ended.wait(LAST_RECORDS_SECONDS):
+            with contextlib.suppress(OSError):
+                self._log.shutdown(socket.SHUT_RDWR)
+
+
+def _spawn(descriptors: list[int], mark: int | None) -> "subprocess.Popen[bytes]":
+    flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # as `multiprocessing` does
+    argv = [sys.executable, *flags, "-c", _SCRIPT, ",".join(map(str, descriptors)), *map(str, sys.path)]
+    if mark is not None:
+        descriptors = [*descriptors, mark]
+    return subprocess.Popen(argv, bufsize=0, stdin=subprocess.PIPE, pass_fds=descriptors, start_new_session=True)
