@@ -37,11 +37,17 @@ class ScanCursor:
     """The id of the last job that this process claimed at each priority. Thread-safe."""
 
     def __init__(self) -> None:
-        self._cursor, self._last_full_scan_at, self._end, self._fastest_seconds = dict[int, int](), 0.0, 0.0, 0.0
+        self._marks = dict[int, int]()
+        """Replaced, never changed in place, because other threads read it without a lock."""
+        self._last_full_scan_at = 0.0
+        self._next_full_scan_at = 0.0
+        self._fastest_seconds = 0.0
 
     def get(self, now: float) -> list[tuple[int, int]]:
         """Return (priority, mark) pairs, highest priority first, or an empty list if a full scan is due."""
-        return sorted(self._cursor.items(), reverse=True) if now < self._end else []
+        if now >= self._next_full_scan_at:
+            return []
+        return sorted(self._marks.items(), reverse=True)
 
     def record(self, started_at: float, finished_at: float, found: tuple[int, int] | None, *, full_scan: bool) -> None:
         """Record the result of a scan.
@@ -51,30 +57,36 @@ class ScanCursor:
             found: the priority and id of the claimed job, if any.
             full_scan: whether it was a full scan.
         """
-        marks, seconds = self._cursor, finished_at - started_at
-        if full_scan:
-            self._last_full_scan_at, self._end = (
-                finished_at,
-                finished_at + cooldown_seconds(seconds) if seconds > SLOW_SCAN_FACTOR * self._fastest_seconds else 0.0,
-            )
-            if found:  # the scan did not reach lower priorities
-                marks = {priority: job for priority, job in marks.items() if priority > found[0]}
+        seconds = finished_at - started_at
+        was_slow = seconds > SLOW_SCAN_FACTOR * self._fastest_seconds
         self._fastest_seconds = min(self._fastest_seconds or seconds, seconds)
-        if found and (full_scan or started_at >= self._last_full_scan_at):  # otherwise it started from obsolete marks
-            marks = {**marks, found[0]: found[1]}
-            self._cursor = marks if len(marks) <= MAX_MARKS else dict([found])
+        if full_scan:
+            self._last_full_scan_at = finished_at
+            if was_slow:
+                self._next_full_scan_at = finished_at + cooldown_seconds(seconds)
+            else:
+                self._next_full_scan_at = 0.0
+        used_obsolete_marks = not full_scan and started_at < self._last_full_scan_at
+        if found and not used_obsolete_marks:
+            self._set_mark(*found, full_scan=full_scan)
+
+    def _set_mark(self, priority: int, job: int, *, full_scan: bool) -> None:
+        marks = dict(self._marks)
+        if full_scan:  # it did not reach lower priorities
+            marks = {other: mark for other, mark in marks.items() if other > priority}
+        marks[priority] = job
+        if len(marks) > MAX_MARKS:
+            marks = {priority: job}
+        self._marks = marks
 
 
 def mark_parameters(marks: list[tuple[int, int]]) -> dict[str, int]:
     """Return the bind values for `first_after_marks`."""
-    return {
-        f"{name}{at}": value
-        for at, mark in enumerate(marks)
-        for name, value in zip(PARAMETER_PREFIXES, mark, strict=True)
-    }
-
-
-PARAMETER_PREFIXES = "priority_", "after_"
+    values = {}
+    for at, (priority, job) in enumerate(marks):
+        values[f"priority_{at}"] = priority
+        values[f"after_{at}"] = job
+    return values
 
 
 def first_after_marks(first: Select[tuple[int]], marks: int) -> ColumnElement[int]:
@@ -85,9 +97,11 @@ def first_after_marks(first: Select[tuple[int]], marks: int) -> ColumnElement[in
         marks: the number of marks.
     """
     # Each part is an index range that PostgreSQL can seek to. COALESCE stops at the first range with a job.
-    parts, below = list[ColumnElement[bool]](), list[ColumnElement[bool]]()
+    parts = list[ColumnElement[bool]]()
+    below = list[ColumnElement[bool]]()
     for at in range(marks):
-        priority, job = (bindparam(f"{name}{at}", type_=BigInteger) for name in PARAMETER_PREFIXES)
+        priority = bindparam(f"priority_{at}", type_=BigInteger)
+        job = bindparam(f"after_{at}", type_=BigInteger)
         parts += (
             and_(jobs.c.priority > priority, *below),
             and_(jobs.c.priority == priority, jobs.c.id > job - OVERLAP_IDS),

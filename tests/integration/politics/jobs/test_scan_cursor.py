@@ -67,7 +67,7 @@ def test_released_job_is_found_by_the_next_full_scan(make: Make) -> None:
     for job in held[:4]:
         job.release()
     assert queue.claim(0).data == OVERLAP_IDS + 5
-    queue._process.get().table._cursor._end = 0.0
+    queue._process.get().table._cursor._next_full_scan_at = 0.0
     again = [queue.claim(0) for _ in range(5)]
     assert [job.data for job in again] == [0, 1, 2, 3, OVERLAP_IDS + 6]
     again[0].release()
