@@ -19,13 +19,14 @@ from election.errors import BadStoreURL
 from election.register import Register, public_urls
 from election.runtime.forks import no_fork
 from election.runtime.loggers import warn_once
-from election.stores.application_urls import own_scheme, with_own_options
+from election.stores.application_urls import own_scheme, split_server_url, with_own_options
 from election.stores.install_hints import check_versions, install_command
 from election.stores.passwords import describe_url_error as describe_url_error
 from election.stores.passwords import redacted as redacted
 from election.stores.placeholders import warn_about_placeholders
 from election.stores.prefix import PrefixedRegister, adapter_of, prefix_of
-from election.stores.urls import ignored_path, split_url, strip_quotes
+from election.stores.urls import ignored_path, trim_url
+from election.validation import check_length
 
 log = logging.getLogger("election")
 
@@ -47,9 +48,11 @@ __all__ = ["open_register"]
 
 EXAMPLE_URLS = {
     "memcached": "memcached://host:11211",
+    "quorum+memcached": "quorum+memcached://a,b,c",
     "postgresql": "postgresql://user@host/database",
     "mysql": "mysql://user@host/database",
     "redis": "redis://host/0",
+    "redis+sentinel": "redis+sentinel://a,b,c/mymaster",
     "etcd": "etcd://a,b,c",
     "zookeeper": "zookeeper://a,b,c",
     "kubernetes": "kubernetes://",
@@ -126,6 +129,9 @@ def open_register(url: str) -> Register:
     Raises:
         BadStoreURL: The URL is invalid, or its driver is missing or too old. The message redacts passwords.
     """
+    check_length(url, "The store URL", error=BadStoreURL)
+    if isinstance(url, str):
+        url = trim_url(url)
     try:
         parts = _split(url)
         options = dict(parse_qsl(parts.query, strict_parsing=True)) if parts.query else {}
@@ -151,14 +157,14 @@ def open_register(url: str) -> Register:
             "To separate environments, use ?prefix=NAME",
         )
     if module == "sqlite":  # callers recognize a local store by this scheme, without a driver
-        url = f"sqlite:{_split_scheme(strip_quotes(url))[1]}"
+        url = f"sqlite:{_split_scheme(url)[1]}"
     _remember_url(register, url)
     return register
 
 
 def _describe_unknown_scheme(url: str, scheme: str) -> str:
     """Return what is wrong with a URL that selects no adapter, and what the user probably meant."""
-    if not strip_quotes(url).strip():
+    if not url:
         return "it is empty. Check for an unset variable"
     if "://" not in url and re.search(r"[/\\]", url):
         return f"for a file, use sqlite:///{url}"
@@ -198,11 +204,10 @@ def _remember_url(register: Register, url: str) -> None:
 
 def _split(url: str) -> SplitResult:
     """Split a store URL. Raises ValueError if it is malformed, TypeError or AttributeError if it is not a string."""
-    text = strip_quotes(url)
-    scheme, rest = _split_scheme(text)
+    scheme, _ = _split_scheme(url)
     if scheme in ADAPTERS and scheme not in HOSTLESS_SCHEMES:
-        return with_own_options(split_url(f"{scheme}:{rest}"))
-    parts = urlsplit(text)
+        return split_server_url(url)
+    parts = urlsplit(url)
     return with_own_options(parts._replace(scheme=own_scheme(parts.scheme)))
 
 
@@ -233,12 +238,13 @@ def _open_server(url: str, index: int) -> Register:
 
 
 def _invalid_url(url: object, exc: Exception) -> BadStoreURL:
-    scheme, rest = _split_scheme(strip_quotes(url) if isinstance(url, str) else "")
+    scheme, rest = _split_scheme(url if isinstance(url, str) else "")
     if scheme == "sentinel":
         return BadStoreURL(f"Invalid store URL {redacted(url)!r}: {CELERY_SENTINEL_HINT}")
     message = f"Invalid store URL {redacted(url)!r}: {describe_url_error(url, exc)}"
     if scheme not in ADAPTERS or not rest:
-        message += f". Supported: {', '.join(EXAMPLE_URLS.values())}"
+        variants = [f"{name}://" for name in ADAPTERS if name not in EXAMPLE_URLS]
+        message += f". Supported: {', '.join([*EXAMPLE_URLS.values(), *variants])}"
     elif scheme in EXAMPLE_URLS:
         message += f". Example: {EXAMPLE_URLS[scheme]}"
     return BadStoreURL(message)

@@ -1,12 +1,15 @@
-"""Translates the URL of an application's own database or Redis client, so that it also works as a store. No I/O.
+"""Translates the URL of an application's own database or Redis client, so that it also works as a store.
 
 An option is dropped only if it merely tunes that client. One that requires TLS or selects data is translated, or else
-left for the adapter to reject. A URL that an adapter accepts as it is keeps its meaning.
+left for the adapter to reject. A URL is also rejected if clients disagree about the data that it selects.
 """
 
 import re
-from collections.abc import Callable
 from urllib.parse import SplitResult, quote, unquote
+
+from election.stores.passwords import UNESCAPED_PASSWORD_HINT
+from election.stores.tls_options import merge_mysql_tls, merge_postgresql_tls, merge_redis_tls
+from election.stores.urls import split_url
 
 SCHEME_ALIASES = {
     "valkey": "redis",
@@ -34,9 +37,12 @@ SQL_CLIENT_OPTIONS = {
     *("connection_limit", "socket_timeout", "statement_cache_size"),  # Prisma
     *("max_connection_lifetime", "max_idle_connection_lifetime"),
     *("pool", "checkout_timeout", "reaping_frequency", "prepared_statements", "reconnect", "encoding"),  # Rails
+    *("serverversion", "charset"),  # Doctrine
 }
 POSTGRESQL_CLIENT_OPTIONS = SQL_CLIENT_OPTIONS | {
     "pgbouncer",  # Prisma
+    *("supa", "workaround"),  # markers in Supabase's URLs for Vercel
+    "uselibpqcompat",  # node-postgres
     "prepare_threshold",  # psycopg
     *("prepared_statement_cache_size", "command_timeout", "min_size", "max_size"),  # asyncpg
     *("pool_max_conns", "pool_min_conns", "pool_max_conn_lifetime", "pool_max_conn_idle_time"),  # pgx
@@ -54,9 +60,12 @@ REDIS_CLIENT_OPTIONS = {
     *("dial_timeout", "read_timeout", "write_timeout"),
 }
 
-_TRUE = ("true", "1", "yes", "on")
-_FALSE = ("false", "0", "no", "off")
-_SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
+MYSQL_OPTION_ALIASES = {"unix_socket": "socket", "ssl_ca": "ca", "ssl_cert": "cert", "ssl_key": "key"}  # PyMySQL
+REDIS_OPTION_ALIASES = {"virtual_host": "db"}  # Celery
+
+_POSTGRESQL = ("postgresql", "postgres")
+_MYSQL = ("mysql", "mariadb")
+_HOST_WITH_PORT = re.compile(r"([\w.-]+):(\d+)")
 
 
 def own_scheme(scheme: str) -> str:
@@ -67,6 +76,26 @@ def own_scheme(scheme: str) -> str:
     return SCHEME_ALIASES.get(scheme, scheme)
 
 
+def split_server_url(url: str) -> SplitResult:
+    """Split the URL of a server, and translate its scheme and options. Raises ValueError."""
+    given_scheme, _, rest = url.partition(":")
+    scheme = own_scheme(given_scheme.strip().lower())
+    if scheme in _POSTGRESQL + _MYSQL:
+        rest = _without_fragment(rest)
+    parts = with_own_options(split_url(f"{scheme}:{rest}"))
+    if scheme in _POSTGRESQL:
+        return _join_hosts(parts, names_driver="+" in given_scheme)
+    return parts
+
+
+def _without_fragment(text: str) -> str:
+    """Escape each `#` in the options. SQL clients know no fragment, so what follows may be a password or `sslmode`."""
+    location, mark, query = text.partition("?")
+    if "#" in location:
+        raise ValueError("write # as %23")
+    return location + mark + query.replace("#", "%23")
+
+
 def with_own_options(parts: SplitResult) -> SplitResult:
     """Return a URL with other clients' options translated or dropped. The rest of it is unchanged.
 
@@ -74,85 +103,91 @@ def with_own_options(parts: SplitResult) -> SplitResult:
         ValueError: An option has no safe translation, or contradicts another.
     """
     family = own_scheme(parts.scheme).partition("+")[0]
-    if family in ("postgresql", "postgres"):
-        return _translate(parts, POSTGRESQL_CLIENT_OPTIONS, _postgresql_option)
-    if family in ("mysql", "mariadb"):
-        return _translate(parts, MYSQL_CLIENT_OPTIONS, _mysql_option)
+    if family in _POSTGRESQL + _MYSQL and "@" in parts.path and "@" not in parts.netloc:
+        raise ValueError(UNESCAPED_PASSWORD_HINT)  # `user:12/34@host` would be port 12 of the host `user`
+    if family in _POSTGRESQL:
+        fields = _own_fields(parts, POSTGRESQL_CLIENT_OPTIONS, {})
+        _reject_contradictions(fields, "schema", "sslrootcert", "sslcrl", "channel_binding", "ssl_min_protocol_version")
+        return parts._replace(query="&".join(merge_postgresql_tls(_translate_schema(fields))))
+    if family in _MYSQL:
+        fields = _own_fields(parts, MYSQL_CLIENT_OPTIONS, MYSQL_OPTION_ALIASES)
+        _reject_contradictions(fields, "socket", "ca")
+        return parts._replace(query="&".join(merge_mysql_tls(fields)))
     if family in ("redis", "rediss"):
-        return _move_login(_translate(parts, REDIS_CLIENT_OPTIONS, _redis_option))
+        fields = _own_fields(parts, REDIS_CLIENT_OPTIONS, REDIS_OPTION_ALIASES)
+        _reject_contradictions(fields, "db", "username", "password")
+        _reject_contradictions(fields, "ssl_check_hostname", "ssl_ca_certs", "ssl_min_version")
+        return _move_login(parts._replace(query="&".join(merge_redis_tls(fields))))
     return parts
 
 
-def _translate(parts: SplitResult, dropped: set[str], translation: Callable[[str, str], str | None]) -> SplitResult:
-    """Apply `translation` to each option's name and value. It returns the new `name=value`, or None to keep it.
+def _own_fields(parts: SplitResult, dropped: set[str], aliases: dict[str, str]) -> list[str]:
+    """Return the `name=value` fields of a URL under our names, without the `dropped` ones.
 
-    Fields stay percent-encoded as they were, because adapters differ in how they decode them.
+    Values stay percent-encoded as they were, because adapters differ in how they decode them.
     """
-    kept = list[str]()
-    sources = dict[str, str]()  # each translated field, and the option that it came from
+    fields = []
     for field in parts.query.split("&"):
-        name, _, value = field.partition("=")
-        if name.lower() in dropped:
-            continue
-        translated = translation(name, value)
-        if translated:
-            sources[translated] = name
-        kept.append(translated or field)
-    for translated, source in sources.items():
-        _reject_contradiction(translated, source, kept)
-    return parts._replace(query="&".join(kept))
+        name, equals, value = field.partition("=")
+        if "@" in name:  # `user:12?34@host` would be port 12 of the host `user`
+            raise ValueError(UNESCAPED_PASSWORD_HINT)
+        name = quote(unquote(name).strip())
+        if field and name.lower() not in dropped:
+            fields.append(aliases.get(name, name) + equals + value)
+    return fields
 
 
-def _reject_contradiction(translated: str, source: str, fields: list[str]) -> None:
-    """Raise ValueError if the option has another value too. The last would win, and might be the one without TLS."""
-    name, _, value = translated.partition("=")
-    for field in fields:
-        other_name, _, other_value = field.partition("=")
-        if other_name.replace("_", "-") == name.replace("_", "-") and other_value != value:
-            raise ValueError(f"{source}= means {unquote(translated)}, which conflicts with {other_name}=. Keep one")
+def _values(fields: list[str], name: str) -> list[str]:
+    """Return the decoded values of the option `name`, in order."""
+    return [unquote(field.partition("=")[2]) for field in fields if field.startswith(f"{name}=")]
 
 
-def _postgresql_option(name: str, value: str) -> str | None:
-    if name == "ssl" and value != "true":  # libpq itself understands ssl=true
-        return f"sslmode={_postgresql_ssl_mode(value)}"
-    if name == "schema":  # Prisma
-        if not re.fullmatch(r"[\w-]+", unquote(value)):
-            raise ValueError("schema= must be the name of one schema")
-        return "options=" + quote(f'-csearch_path="{unquote(value)}"')
-    return None
+def _without(fields: list[str], *names: str) -> list[str]:
+    return [field for field in fields if field.partition("=")[0] not in names]
 
 
-def _postgresql_ssl_mode(ssl: str) -> str:
-    """Return libpq's `sslmode` for the `ssl` option of asyncpg or pg8000."""
-    mode = ssl.lower().replace("_", "-")
-    if mode in _SSL_MODES:
-        return mode
-    if mode in _TRUE:
-        return "require"
-    if mode in _FALSE:
-        return "disable"
-    raise ValueError(f"ssl={ssl} is invalid. Use one of {', '.join(_SSL_MODES)}")
+def _reject_contradictions(fields: list[str], *names: str) -> None:
+    """Raise ValueError if one of these options has two values. Some clients use the first, and others the last."""
+    for name in names:
+        if len(set(_values(fields, name))) > 1:
+            raise ValueError(f"one value of the option {name} conflicts with another. Keep one")
 
 
-def _mysql_option(name: str, value: str) -> str | None:
-    is_true = value.lower() in _TRUE
-    if name == "unix_socket":
-        return f"socket={value}"
-    if name == "ssl" and is_true and value != "true":
-        return "ssl=true"
-    if name in ("ssl_verify_cert", "ssl_verify_identity", "ssl_check_hostname") and is_true:  # PyMySQL
-        return "ssl-mode=VERIFY_IDENTITY"
-    if name == "sslaccept" and value == "strict":  # Prisma
-        return "ssl-mode=VERIFY_IDENTITY"
-    return None
+def _translate_schema(fields: list[str]) -> list[str]:
+    """Replace Prisma's `schema` with libpq's `options`."""
+    schemas = _values(fields, "schema")
+    if not schemas:
+        return fields
+    if not re.fullmatch(r"[\w-]+", schemas[0]):
+        raise ValueError("schema= must be the name of one schema")
+    options = f'-csearch_path="{schemas[0]}"'
+    if any(other != options for other in _values(fields, "options")):
+        raise ValueError(f"schema= means options={options}, which conflicts with options=. Keep one")
+    return [*_without(fields, "schema"), f"options={quote(options)}"]
 
 
-def _redis_option(name: str, value: str) -> str | None:
-    if name == "virtual_host":  # Celery
-        return f"db={value}"
-    if name == "ssl" and value.lower() in _TRUE:
-        raise ValueError("for TLS, use rediss:// and remove ssl=")
-    return None
+def _join_hosts(parts: SplitResult, *, names_driver: bool) -> SplitResult:
+    """Translate SQLAlchemy's `host=a:1&host=b:2` into libpq's `host=a,b&port=1,2`. libpq would keep only the last."""
+    fields = parts.query.split("&")
+    _reject_contradictions(fields, "port")
+    entries = _values(fields, "host")
+    has_ports = any(map(_HOST_WITH_PORT.fullmatch, entries))
+    if len(entries) < 2 and not has_ports:
+        return parts
+    is_for_sqlalchemy = names_driver or has_ports
+    if not is_for_sqlalchemy or _values(fields, "port") or "" in entries:
+        raise ValueError("host= is ambiguous. List all hosts at once, as in host=a,b&port=5432,5433")
+    hosts = []
+    ports = []
+    for entry in entries:
+        if match := _HOST_WITH_PORT.fullmatch(entry):
+            hosts.append(quote(match[1]))
+            ports.append(match[2])
+        else:
+            hosts.append(quote(entry))
+            ports.append("")
+    fields = [*_without(fields, "host"), f"host={','.join(hosts)}", f"port={','.join(ports)}"]
+    return parts._replace(query="&".join(fields))
 
 
 def _move_login(parts: SplitResult) -> SplitResult:

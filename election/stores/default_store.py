@@ -12,6 +12,8 @@ from election.register import Register
 from election.runtime.loggers import warn_once
 from election.runtime.overrides import current_fake_machine
 from election.stores import open_register, redacted
+from election.stores.urls import trim_url
+from election.validation import check_length
 
 log = logging.getLogger("election")
 
@@ -20,10 +22,11 @@ def default_store() -> str:
     """Return `$POLITICS_STORE`, or else the URL of a per-user SQLite file.
 
     Raises:
-        BadStoreURL: The variable is unset and the user has no home directory.
+        BadStoreURL: The variable is too long, or it is unset and the user has no home directory.
     """
     if url := os.environ.get("POLITICS_STORE"):
-        return url
+        check_length(url, "$POLITICS_STORE", error=BadStoreURL)
+        return trim_url(url) or url  # empty quotes must be reported, not taken for an unset variable
     import platformdirs  # lazily, because most applications configure a store
 
     try:
@@ -50,6 +53,8 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
     Raises:
         BadStoreURL: Both arguments are given, or one is invalid.
     """
+    check_length(store, "The store URL", error=BadStoreURL)
+    check_length(servers, "servers", error=BadStoreURL)
     if servers is not None and ("@" in repr(servers) or redacted(servers) != servers):
         raise BadStoreURL("servers must be host:port. Put a password in a store URL: memcached://user:password@host")
     if store is not None and servers is not None:

@@ -10,7 +10,9 @@ from collections.abc import Iterable
 from urllib.parse import SplitResult, urlsplit
 
 from election.durations import parse_duration
-from election.stores.passwords import NOT_A_URL_HINT, PASSWORD_KEY
+from election.environment import strip_quotes
+from election.runtime.loggers import warn_once
+from election.stores.passwords import NOT_A_URL_HINT, PASSWORD_KEY, redacted
 from election.stores.passwords import UNESCAPED_PASSWORD_HINT as UNESCAPED_PASSWORD_HINT
 from election.stores.placeholders import warn_about_placeholders
 
@@ -20,7 +22,7 @@ HOSTNAME_MISMATCH_HINT = (
     "the certificate does not match this host name. Use the name in the certificate, or ssl-mode=VERIFY_CA if MySQL "
     "generated the certificate itself"
 )
-POOLER_OPTIONS_HINT = "connection poolers reject options= and schema= in the URL. Use ALTER ROLE … SET search_path"
+POOLER_OPTIONS_HINT = "connection poolers reject options= in the URL. Use ALTER ROLE … SET instead"
 """Advice for database errors, shared with the job queue."""
 
 TLS_SCHEMES = {"memcacheds", "etcds", "rediss"}
@@ -38,12 +40,22 @@ _SERVERLESS = re.compile(r"[\w.-]+\.serverless\.\w+\.cache\.amazonaws\.com", re.
 """A serverless ElastiCache endpoint, which may shard its keys at any time."""
 
 
-def strip_quotes(text: str) -> str:
-    """Remove surrounding quotes, which `docker run --env-file`, for example, leaves in a value."""
-    stripped = text.strip()
-    return (
-        stripped[1:-1].strip() if len(stripped) > 1 and stripped[0] == stripped[-1] and stripped[0] in "\"'" else text
-    )
+def trim_url(url: str) -> str:
+    """Remove the quotes and spaces that an env file leaves around a URL.
+
+    Final spaces stay, with a warning, where they are part of a name that may already hold data: a key prefix, or an
+    SQLite file that exists.
+    """
+    text = strip_quotes(url).lstrip().rstrip("\t\r\n")
+    if text == text.rstrip():
+        return text
+    file = re.fullmatch(r"sqlite[\w+]*:/{0,3}(.*)", text, re.I)
+    ends_in_file = file and os.path.isfile(os.path.expanduser(file[1]))
+    ends_in_prefix = re.fullmatch(r"(?:etcds?|zookeeper)://(?:[^/?]|//)*+/[^?]*", text, re.I)
+    if not (ends_in_file or ends_in_prefix):
+        return text.rstrip()
+    warn_once(log, "store URL %r ends in a space, so it is another store than the URL without it", str(redacted(text)))
+    return text
 
 
 def split_url(url: str) -> SplitResult:

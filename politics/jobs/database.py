@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 from sqlalchemy import (
@@ -26,6 +26,7 @@ from sqlalchemy import (
     exc,
     func,
     inspect,
+    literal_column,
     select,
 )
 from sqlalchemy.dialects import mysql, postgresql, sqlite
@@ -33,16 +34,18 @@ from sqlalchemy.sql.elements import ColumnElement
 
 from election.errors import BadStoreURL, StoreUnavailable, StoreUnusable
 from election.stores import describe_url_error, redacted
-from election.stores.application_urls import own_scheme, with_own_options
+from election.stores.application_urls import SQL_DIALECTS, own_scheme, split_server_url
 from election.stores.install_hints import install_command
 from election.stores.placeholders import check_path
 from election.stores.sqlite.register import check_sqlite_version
-from election.stores.urls import split_url, strip_quotes
+from election.stores.urls import trim_url
+from election.validation import check_length
 from politics.jobs.error_hints import explain_error
+from politics.jobs.errors import BadJob
 from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, DatabaseServer
 from politics.jobs.sqlite import MONOTONIC_FUNCTION, SQLiteFile
 from politics.jobs.statements import Change, Prepared, inserted_ids
-from politics.jobs.tables import SCHEMA_VERSION, metadata, schema_versions
+from politics.jobs.tables import SCHEMA_VERSION, jobs, metadata, schema_versions
 from politics.jobs.user_connection import DjangoConnection, UserConnection, check_file, check_server, connection_of
 
 __all__ = ["Change", "Database", "Prepared"]
@@ -50,10 +53,80 @@ __all__ = ["Change", "Database", "Prepared"]
 T = TypeVar("T")
 
 EXAMPLE_URLS = "sqlite:////var/lib/app/jobs.db, postgresql://user@db.example.com/app or mysql://user@db.example.com/app"
+_DIALECTS = {"postgresql": postgresql, "mysql": mysql, "sqlite": sqlite}
 
 
 class _RolledBack(StoreUnavailable):
     """The transaction lost a conflict and changed nothing. It is safe to retry."""
+
+
+class _Backend(NamedTuple):
+    """What a URL opens. See `Database` for the clocks."""
+
+    connections: SQLiteFile | DatabaseServer
+    now: ColumnElement[float]
+    steady: ColumnElement[float]
+    has_returning: bool
+    url: str
+    """With the password, and valid in any working directory."""
+
+
+def _open_backend(url: str, create: bool) -> _Backend:
+    """Return the backend for a URL, without connecting. Raises `BadStoreURL`."""
+    check_length(url, "The database URL", error=BadStoreURL)
+    text = trim_url(url) if isinstance(url, str) else ""
+    scheme = own_scheme(text.partition(":")[0].strip().lower()).partition("+")[0]
+    kind = SQL_DIALECTS.get(scheme, scheme)
+    try:
+        if kind == "postgresql":
+            return _open_postgresql(text)
+        if kind == "mysql":
+            return _open_mysql(text)
+        if kind == "sqlite" and _names_only_a_file(text):
+            return _open_sqlite(text, create)
+    except BadStoreURL:
+        raise
+    except ValueError as error:
+        raise BadStoreURL(f"Invalid database URL {redacted(url)!r}: {describe_url_error(text, error)}") from None
+    except ImportError as error:
+        raise BadStoreURL(
+            f"{redacted(url)!r} needs an extra library ({error}). Run: {install_command(kind)}"
+        ) from error
+    raise BadStoreURL(f"Unsupported job database {redacted(url)!r}. Use {EXAMPLE_URLS}")
+
+
+def _open_postgresql(url: str) -> _Backend:
+    from politics.jobs.postgresql import NOW, PostgreSQLServer  # psycopg is optional
+
+    return _Backend(PostgreSQLServer(split_server_url(url)), now=NOW, steady=NOW, has_returning=True, url=url)
+
+
+def _open_mysql(url: str) -> _Backend:
+    from politics.jobs.mysql import NOW, MySQLServer  # PyMySQL is optional
+
+    return _Backend(MySQLServer(split_server_url(url)), now=NOW, steady=NOW, has_returning=False, url=url)
+
+
+def _names_only_a_file(url: str) -> bool:
+    parts = urlsplit(url)
+    return len(parts.path) > 1 and not parts.netloc and not parts.query
+
+
+def _open_sqlite(url: str, create: bool) -> _Backend:
+    check_sqlite_version()
+    parts = urlsplit(url)
+    name = parts.path[1:]
+    check_path(name)
+    if parts.fragment:
+        name += f"#{parts.fragment}"
+    path = Path(name.removesuffix("#")).expanduser().absolute()
+    return _Backend(
+        SQLiteFile(path, create),
+        now=bindparam("now", callable_=lambda: time.time(), type_=Double),
+        steady=getattr(func, MONOTONIC_FUNCTION)(type_=Double),
+        has_returning=sqlite3.sqlite_version_info >= (3, 35),
+        url=f"sqlite:///{path}",
+    )
 
 
 class Database:
@@ -75,52 +148,35 @@ class Database:
         BadStoreURL: the URL is invalid or unsupported, or its driver is not installed.
     """
 
-    now: ColumnElement[float]
-    steady: ColumnElement[float]
-
     def __init__(self, url: str, *, create: bool = True) -> None:
-        self.url, self._create, self._unredacted_url = redacted(url), create, url
-        text = strip_quotes(url) if isinstance(url, str) else ""
-        kind = own_scheme(text.partition(":")[0].strip().lower()).partition("+")[0]
-        self.on_postgresql = kind in ("postgresql", "postgres")
-        self.on_mysql = kind in ("mysql", "mariadb")
-        self._connections: SQLiteFile | DatabaseServer
-        try:
-            if self.on_postgresql:
-                from politics.jobs.postgresql import PostgreSQLServer  # psycopg is optional
-
-                self._connections = PostgreSQLServer(with_own_options(split_url(text)))
-                self.now = self.steady = func.extract("epoch", func.statement_timestamp()).cast(Double)
-            elif self.on_mysql:
-                from politics.jobs.mysql import NOW, MySQLServer
-
-                self._connections = MySQLServer(with_own_options(split_url(text)))
-                self.now = self.steady = NOW
-            elif kind == "sqlite" and len((parts := urlsplit(text)).path) > 1 and not (parts.netloc or parts.query):
-                check_sqlite_version()
-                check_path(parts.path[1:])
-                path = Path(f"{parts.path[1:]}#{parts.fragment}".removesuffix("#")).expanduser().absolute()
-                self._connections, self._unredacted_url = SQLiteFile(path, create), f"sqlite:///{path}"
-                self.now = bindparam("now", callable_=lambda: time.time(), type_=Double)
-                self.steady = getattr(func, MONOTONIC_FUNCTION)(type_=Double)
-            else:
-                raise BadStoreURL(f"Unsupported job database {self.url!r}. Use {EXAMPLE_URLS}")
-        except BadStoreURL:
-            raise
-        except ValueError as error:
-            raise BadStoreURL(f"Invalid database URL {self.url!r}: {describe_url_error(url, error)}") from None
-        except ImportError as error:
-            needed = install_command("mysql" if self.on_mysql else "postgresql")
-            raise BadStoreURL(f"{self.url!r} needs an extra library ({error}). Run: {needed}") from error
-        self.returning = self.on_postgresql or not (self.on_mysql or sqlite3.sqlite_version_info < (3, 35))
+        backend = _open_backend(url, create)
+        self.url = redacted(url)
+        self._unredacted_url = backend.url
+        self._create = create
+        self._connections = backend.connections
+        self.now = backend.now
+        self.steady = backend.steady
+        self.returning = backend.has_returning
         """Whether the database supports `RETURNING`."""
-        self.on_server = isinstance(self._connections, DatabaseServer)
-        self._ready: object = self  # the `identity` whose tables are known to exist; initially matches none
+        self._prepared_identity: object | None = None
+        """The `identity` whose tables are known to exist, if any. It changes when an SQLite file is replaced."""
         self.worked = False
         """Whether a write has ever succeeded through this object."""
         self.crew = ""
         """Distinguishes the processes of one `politics work`. Host name and pid are not unique across containers."""
         self._notify_statement = Prepared(select(func.pg_notify("politics_jobs", bindparam("queue", type_=Text))))
+
+    @property
+    def on_postgresql(self) -> bool:
+        return self._connections.dialect.name == "postgresql"
+
+    @property
+    def on_mysql(self) -> bool:
+        return self._connections.dialect.name == "mysql"
+
+    @property
+    def on_server(self) -> bool:
+        return self._connections.dialect.name != "sqlite"
 
     def __reduce__(self) -> tuple[Callable[[str], Database], tuple[str]]:
         """Pickle only the settings. The receiving process opens its own connections."""
@@ -132,7 +188,7 @@ class Database:
 
     def insert(self, table: Table) -> Any:
         """Return a dialect-specific INSERT, for `ignore_duplicate` and `upsert`."""
-        return (postgresql if self.on_postgresql else mysql if self.on_mysql else sqlite).insert(table)
+        return _DIALECTS[self._connections.dialect.name].insert(table)
 
     def ignore_duplicate(self, row: Any) -> Any:
         """Make an INSERT do nothing on a duplicate key. MySQL then returns the existing row's id."""
@@ -148,31 +204,32 @@ class Database:
 
     def connect_deadline(self, seconds: float) -> AbstractContextManager[None]:
         """Limit the time that this thread spends on connecting. See `DatabaseServer.connect_deadline`."""
-        return (
-            self._connections.connect_deadline(seconds)
-            if isinstance(self._connections, DatabaseServer)
-            else contextlib.nullcontext()
-        )
+        if isinstance(self._connections, DatabaseServer):
+            return self._connections.connect_deadline(seconds)
+        return contextlib.nullcontext()
+
+    def _is_prepared(self) -> bool:
+        return self._prepared_identity is not None and self._prepared_identity == self._connections.identity
 
     @contextlib.contextmanager
     def _connected(self) -> Iterator[Connection]:
         """Borrow a connection, creating the tables first if necessary."""
         with self._translate_errors(), self._connections.use() as connection:
-            if self._ready != self._connections.identity:
+            if not self._is_prepared():
                 self._prepare(connection)
-                self._ready = self._connections.identity
+                self._prepared_identity = self._connections.identity
             yield connection
 
     def _prepare(self, connection: Connection) -> None:
         """Create any missing tables. A database from an earlier version may have only some of them."""
-        if self.on_server:  # fail early behind a pooler in statement mode, which rejects transactions
-            self._connections.begin(connection)
-            connection.exec_driver_sql("COMMIT")
-        inspector = inspect(connection)
-        known = self._check_schema_version(connection) if inspector.has_table(schema_versions.name) else None
+        # The transaction also fails early behind a pooler in statement mode.
+        with self._transaction_on_server(connection, writes=False):
+            inspector = inspect(connection)
+            known = self._check_schema_version(connection) if inspector.has_table(schema_versions.name) else None
+            must_create = self._create and not (known and all(map(inspector.has_table, metadata.tables)))
         if not (known or self._create):
             raise StoreUnusable(f"{self.url}: the database has no job tables. Check the URL, or enqueue a job first")
-        if self._create and not (known and all(map(inspector.has_table, metadata.tables))):
+        if must_create:
             with self._transaction(connection):
                 self._connections.create_tables(connection)
                 if self._check_schema_version(connection) is None:
@@ -198,7 +255,7 @@ class Database:
             check_file(user_connection, self._connections.path)
         else:
             check_server(user_connection, "sqlite", *(["postgresql"] if self.on_mysql else ["mysql", "mariadb"]))
-        if self._ready != self._connections.identity:
+        if not self._is_prepared():
             if self.on_server:
                 with self._connected():
                     pass
@@ -209,6 +266,13 @@ class Database:
                     else user_connection.connection.execute
                 )
         return user_connection
+
+    def check_same_schema(self, on: UserConnection) -> None:
+        """Raise `BadJob` if the URL selects a schema, and the user's connection finds the jobs of another one."""
+        if isinstance(self._connections, DatabaseServer) and self._connections.selects_schema:
+            select_table = Prepared(select(literal_column(f"to_regclass('{jobs.name}')::oid")))
+            if self.run(select_table)[0][0] != self.run(select_table, on=on)[0][0]:
+                raise BadJob(f"on= must use the schema of {self.url}. Set that connection's search_path")
 
     def run(
         self,
@@ -260,8 +324,7 @@ class Database:
             if isinstance(statement, Change):
                 with self._transaction(connection):
                     return statement.run(connection, values)
-            writes = not statement.is_select
-            with self._transaction(connection, writes=writes) if self.on_server else contextlib.nullcontext():
+            with self._transaction_on_server(connection, writes=not statement.is_select):
                 return _outcome(connection.execute(statement, values))
 
     def _retry_conflicts(self, work: Callable[[], T]) -> T:
@@ -299,6 +362,12 @@ class Database:
         yield
         with self._committing(connection, writes=writes):
             connection.exec_driver_sql("COMMIT")
+
+    def _transaction_on_server(self, connection: Connection, *, writes: bool) -> AbstractContextManager[None]:
+        """A server gets our settings with each transaction. On SQLite, one would only take the write lock."""
+        if self.on_server:
+            return self._transaction(connection, writes=writes)
+        return contextlib.nullcontext()
 
     def _committing(self, connection: Connection, *, writes: bool) -> AbstractContextManager[None]:
         if writes and isinstance(self._connections, DatabaseServer):
@@ -339,8 +408,11 @@ class Database:
         self._connections.close()
 
     # Earlier names of these methods.
-    once, hurrying, lent = ignore_duplicate, connect_deadline, user_connection
-    together, tell = run_in_transaction, notify
+    once = ignore_duplicate
+    hurrying = connect_deadline
+    lent = user_connection
+    together = run_in_transaction
+    tell = notify
 
 
 def _create_sqlite_tables(execute: Callable[[str], Any]) -> None:

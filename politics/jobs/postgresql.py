@@ -13,13 +13,18 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import SplitResult, parse_qsl, quote, urlencode
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, Double, func, select
 
+from election.durations import parse_duration
+from election.errors import StoreUnavailable
 from election.stores.idle_connection import is_readable
-from election.stores.postgresql.session import TimeoutConnection, parse
+from election.stores.postgresql.search_path import SearchPath
+from election.stores.postgresql.session import TimeoutConnection, describe_endpoint, parse
 from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, TRANSACTION_TIMEOUT_SECONDS, DatabaseServer
-from politics.jobs.tables import metadata
+from politics.jobs.tables import jobs, metadata
 
+NOW = func.extract("epoch", func.statement_timestamp()).cast(Double)
+"""Unix time."""
 CHANNEL = "politics_jobs"
 LISTEN_PROBE_SECONDS = 5.0
 """How long the listening session may be quiet before we check that it is alive."""
@@ -40,24 +45,41 @@ class PostgreSQLServer(DatabaseServer):
         fields = parse_qsl(parts.query.replace("+", "%2B"))  # in a libpq URL, a plus sign is not a space
         self._url_options = {{"timeout": "connect_timeout"}.get(name, name): value for name, value in fields}
         self._url_options.pop("durable", None)  # applies only to leases
-        seconds = float(self._url_options.pop("connect_timeout", LOCK_TIMEOUT_SECONDS))
+        timeout = self._url_options.pop("connect_timeout", str(LOCK_TIMEOUT_SECONDS))
+        seconds = parse_duration(timeout, "timeout", error=ValueError)
         # Detect a dead host or network.
         keepalives = {"keepalives_idle": 5, "keepalives_interval": 2, "keepalives_count": 3, "tcp_user_timeout": 10_000}
         super().__init__("postgresql+psycopg", seconds, self._url_options)
         query = urlencode({**keepalives, **self._url_options}, quote_via=quote)
         self._conninfo = f"postgresql://{parts.netloc}{parts.path}?{query}"
-        parse(self._conninfo)
-        self._statement_timeout, self._extra_options = max(LOCK_TIMEOUT_SECONDS, seconds), dict[str, str]()
+        settings = parse(self._conninfo)
+        self._endpoint = describe_endpoint(settings)
+        self._search_path = SearchPath(settings)
+        self.selects_schema = self._search_path.value is not None
+        self._statement_timeout = max(LOCK_TIMEOUT_SECONDS, seconds)
+        self._extra_options = dict[str, str]()
 
     def _connect(self, seconds: float) -> TimeoutConnection:
-        connection = TimeoutConnection.open(self._conninfo, seconds, self._url_options, **self._extra_options)
+        connection = self._search_path.connect(lambda overrides: self._open(seconds, overrides))
+        try:
+            if problem := self._search_path.find_problem(jobs.name, connection.query_text):
+                raise StoreUnavailable(f"PostgreSQL at {self._endpoint} cannot be used: {problem}", permanent=True)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def _open(self, seconds: float, overrides: dict[str, str]) -> TimeoutConnection:
+        connection = TimeoutConnection.open(
+            self._conninfo, seconds, self._url_options, **self._extra_options, **overrides
+        )
         if connection.info.parameter_status("server_encoding") != "SQL_ASCII" or self._extra_options:
             return connection
         # psycopg returns bytes for text in an SQL_ASCII database unless a client encoding is set. Set it when
         # connecting, because a `SET` would leak into a pooler's session.
         connection.close()
         self._extra_options["client_encoding"] = "UTF8"
-        return self._connect(seconds)
+        return self._open(seconds, overrides)
 
     def _probe(self, driver: TimeoutConnection, seconds: float) -> None:
         driver.response_timeout = seconds
@@ -66,7 +88,7 @@ class PostgreSQLServer(DatabaseServer):
     def execute(self, driver: TimeoutConnection, sql: str, values: Mapping[str, Any]) -> Any:
         driver.response_timeout = self._statement_timeout + 2
         # Under stricter isolation, the loser of a race for a job would fail instead of claiming the next one.
-        settings = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {_timeout_settings(self._statement_timeout)}"
+        settings = f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {self._local_settings(self._statement_timeout)}"
         cursor = driver.execute(f"{settings}; {sql}", values)
         while cursor.nextset():
             pass
@@ -76,7 +98,10 @@ class PostgreSQLServer(DatabaseServer):
         timeout = max(TRANSACTION_TIMEOUT_SECONDS, self._statement_timeout)
         driver: Any = connection.connection.driver_connection
         driver.response_timeout = timeout + 2
-        driver.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED; {_timeout_settings(timeout)}")
+        driver.execute(f"BEGIN ISOLATION LEVEL READ COMMITTED; {self._local_settings(timeout)}")
+
+    def _local_settings(self, timeout: float) -> str:
+        return "; ".join([_timeout_settings(timeout), *self._search_path.pin()])
 
     def create_tables(self, connection: Connection) -> None:
         # Without the lock, one of two processes that create the same table concurrently would fail.

@@ -197,6 +197,7 @@ class Queue:
         ours, theirs = (self._database.run(ask, on=item)[0][0] for item in (None, on))
         if ours != theirs:
             raise BadJob(f"on= must be a connection to the job database {ours}, not to {theirs}")
+        self._database.check_same_schema(on)
         self._same.add(name)
 
     def _job_table(self) -> JobTable:

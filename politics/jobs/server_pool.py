@@ -60,6 +60,8 @@ class DatabaseServer(abc.ABC):
     """
 
     identity = ""
+    selects_schema = False
+    """Whether the URL selects a schema, which the user's own connections may not share."""
 
     def __init__(self, dialect: str, seconds: float, options: dict[str, str]) -> None:
         self._connect_timeout, self._pool_size = seconds, int(options.pop("connections", DEFAULT_POOL_SIZE))

@@ -9,10 +9,6 @@ from election.stores.urls import check_unix_sockets
 __all__ = ["MySQLRegister", "access", "connect"]
 
 DEFAULT_PORT = 3306
-SSL_MODES = ("DISABLED", "PREFERRED", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY")
-"""Values of `ssl-mode`, with the same meanings as in the `mysql` client."""
-OPTION_ALIASES = {"ssl_ca": "ca", "ssl_cert": "cert", "ssl_key": "key", "ssl_mode": "ssl-mode"}
-"""SQLAlchemy's and PyMySQL's names for our options."""
 
 
 def connect(parts: SplitResult, options: dict[str, str]) -> MySQLRegister:
@@ -23,26 +19,29 @@ def connect(parts: SplitResult, options: dict[str, str]) -> MySQLRegister:
 def access(parts: SplitResult, options: dict[str, str]) -> tuple[EnsembleSettings, str, str]:
     """Parse `//[user:password@]host[:port][,host[:port]…][/database]` into (settings, socket path, SSL mode).
 
+    The options are those that `with_own_options` returns. SSL modes mean the same as in the `mysql` client.
+
     Raises:
         ValueError: An address or option is invalid.
     """
-    options.pop("charset", None)  # common in URLs, and irrelevant to binary columns
-    for name in OPTION_ALIASES.keys() & options.keys():
-        options[OPTION_ALIASES[name]] = options.pop(name)
-    path, tls, mode = options.pop("socket", ""), options.pop("ssl", "false"), options.pop("ssl-mode", "").upper()
+    path = options.pop("socket", "")
+    tls = options.pop("ssl", "false")
+    mode = options.pop("ssl-mode", "PREFERRED")
     if path:
         check_unix_sockets()
         userinfo, at, host = parts.netloc.rpartition("@")
         if host not in ("", "localhost"):
             raise ValueError(f"socket={path} is local. Remove the host {host}")
         parts = parts._replace(netloc=f"{userinfo}{at}localhost")
-    if tls not in ("true", "false"):
+    if tls != "false":  # a true value has become an ssl-mode
         raise ValueError(f"ssl={tls} is invalid. Use true or false")
-    if mode and mode not in SSL_MODES:
-        raise ValueError(f"ssl-mode={mode} is invalid. Use one of {', '.join(SSL_MODES)}")
     settings = parse_settings(parts, options, DEFAULT_PORT)
     if "/" in settings.prefix:
         raise ValueError(f"{settings.prefix!r} is not a database name")
+    if mode == "DISABLED" and settings.tls:
+        raise ValueError("ssl-mode=DISABLED conflicts with ca=, cert= and key=. Keep one")
+    if mode == "PREFERRED" and settings.tls:
+        mode = "VERIFY_IDENTITY"
     if mode == "REQUIRED" and settings.ca:
         mode = "VERIFY_CA"
-    return settings, path, mode or ("VERIFY_IDENTITY" if settings.tls or tls == "true" else "PREFERRED")
+    return settings, path, mode

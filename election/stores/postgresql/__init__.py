@@ -22,7 +22,4 @@ def connect(parts: SplitResult, options: dict[str, str]) -> PostgreSQLRegister:
         raise ValueError(f"durable={durable} is invalid. Use durable=yes if the storage is durable without fsync")
     options.clear()  # libpq validates the rest
     query = "&".join(item for item in parts.query.split("&") if not item.startswith(("timeout=", "durable=")))
-    fragment = f"#{parts.fragment}" if parts.fragment else ""
-    return PostgreSQLRegister(
-        f"postgresql://{parts.netloc}{parts.path}?{query}{fragment}", timeout, durable=bool(durable)
-    )
+    return PostgreSQLRegister(f"postgresql://{parts.netloc}{parts.path}?{query}", timeout, durable=bool(durable))

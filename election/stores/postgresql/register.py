@@ -22,6 +22,7 @@ from election.record import MAX_CELL_BYTES
 from election.register import Cell, Hints, Swap, lease_names, store_identity
 from election.stores.notifications import HintListener
 from election.stores.postgresql.notifications import Notifications, channel_of
+from election.stores.postgresql.search_path import SearchPath
 from election.stores.postgresql.session import PostgreSQLSession, Row, Settings, attempts, describe_endpoint, parse
 from election.stores.sql_session import SessionRegister, Version
 
@@ -64,6 +65,7 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
     def __init__(self, url: str, timeout: float = 1.0, *, durable: bool = False) -> None:
         super().__init__()
         self._settings = parse(url)
+        self._search_path = SearchPath(self._settings)
         self.timeout, self._durable = timeout, durable
         connect = float(self._settings.get("connect_timeout") or 0)
         self._connect_timeout = connect if connect > 0 else timeout
@@ -77,10 +79,16 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         return attempts(self._settings)
 
     def _connect(self, endpoint: Settings) -> PostgreSQLSession:
-        return PostgreSQLSession(endpoint, self._connect_timeout, self.timeout)
+        return self._search_path.connect(
+            lambda overrides: PostgreSQLSession(endpoint | overrides, self._connect_timeout, self.timeout)
+        )
 
     def _validate(self, session: PostgreSQLSession, settings: Settings) -> None:
         """Create the table if it is missing. Raise `StoreUnavailable` if the server may lose acknowledged writes."""
+        if problem := self._search_path.find_problem("politics_cells", session.query_text):
+            message = f"PostgreSQL at {describe_endpoint(settings)} cannot be used: {problem}"
+            raise StoreUnavailable(message, permanent=True)
+        session.preamble += self._search_path.pin()
         (found,) = session.execute(_SERVER_STATE)[0]
         if found[0] == b"f" and found[4] is None:
             try:

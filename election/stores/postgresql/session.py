@@ -99,10 +99,11 @@ class PostgreSQLSession:
         self._timeout = timeout
         # The server times out first, even while waiting for a lock, so abandoned sessions do not pile up.
         # Its limit is 90% of ours, in milliseconds.
-        self._preamble = (
-            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "
-            f"SET LOCAL statement_timeout = {max(1, int(timeout * 900))}; "
-        )
+        self.preamble = [
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
+            f"SET LOCAL statement_timeout = {max(1, int(timeout * 900))}",
+        ]
+        """The statements that start every transaction."""
         try:
             steps = generators.connect(make_conninfo("", **settings, **default_settings(settings)))
             self._pg: pq.abc.PGconn = _wait(steps, -1, time.monotonic() + connect)
@@ -127,7 +128,7 @@ class PostgreSQLSession:
     def execute(self, *statements: str) -> list[list[Row]]:
         """Run the statements as one transaction in a single simple-protocol message, and return the rows of each."""
         try:
-            self._pg.send_query((self._preamble + "; ".join(statements)).encode())
+            self._pg.send_query("; ".join([*self.preamble, *statements]).encode())
             results = _wait(generators.execute(self._pg), self._pg.socket, time.monotonic() + self._timeout)
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, self._settings) from exc
@@ -137,8 +138,13 @@ class PostgreSQLSession:
                 raise _unavailable(error, self._settings) from error
         return [
             [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
-            for result in results[2:]  # the first two belong to the preamble
+            for result in results[len(self.preamble) :]
         ]
+
+    def query_text(self, statements: list[str]) -> str:
+        """Run the statements as one transaction, and return the single value of the last one."""
+        ((value,),) = self.execute(*statements)[-1]
+        return (value or b"").decode(errors="replace")
 
     def notified_channels(self) -> set[str]:
         """Return the channels notified since the last call, without blocking."""
@@ -172,6 +178,14 @@ class TimeoutConnection(psycopg.Connection[Any]):
         options = {"connect_timeout": max(2, round(seconds)), **default_settings(given), **more}
         cursors = psycopg.ClientCursor[Any]
         return cls.connect(url, autocommit=True, prepare_threshold=None, cursor_factory=cursors, **options)
+
+    def query_text(self, statements: list[str]) -> str:
+        """Run the statements as one transaction, and return the single value of the last one."""
+        cursor = self.execute("; ".join(statements))
+        while cursor.nextset():
+            pass
+        ((value,),) = cursor.fetchall()
+        return str(value)
 
     def wait(self, gen: Generator[Any, Any, Any], *_: Any, **__: Any) -> Any:
         """Return the response to a message. Raises TimeoutError."""

@@ -72,7 +72,7 @@ def _check_address(parts: SplitResult) -> None:
             raise ValueError("expected a socket path, as in redis+unix:///run/redis.sock?db=1")
         check_unix_sockets()
         return
-    if not parts.hostname or "," in parts.netloc:
+    if not parts.hostname or "," in parts.netloc.rpartition("@")[2]:
         raise ValueError("expected one host, as in redis://localhost:6379/0, or redis+sentinel://a,b,c/mymaster")
     try:
         _ = parts.port
@@ -87,10 +87,6 @@ def _pop_tls_options(options: dict[str, str]) -> dict[str, str]:
     """Remove and return the options of a `rediss://` URL. Raises ValueError."""
     known = {name: options.pop(name) for name in OPTIONS & options.keys()}
     known |= {name: path for name, path in pop_tls_files(options, TLS_FILE_OPTIONS).items() if path}
-    if checked := known.get("ssl_cert_reqs"):  # Celery spells it CERT_REQUIRED
-        known["ssl_cert_reqs"] = checked.removeprefix("CERT_").lower()
-        if known["ssl_cert_reqs"] not in ("none", "optional", "required"):
-            raise ValueError(f"ssl_cert_reqs={checked} is invalid. Use none, optional or required")
     return known
 
 
@@ -98,6 +94,8 @@ def _portable_tls_settings(settings: dict[str, Any]) -> dict[str, Any]:
     """Return the arguments that make every version of redis-py verify certificates alike."""
     # redis-py before 6.0 skips the host name check by default, and leaves ssl_min_version a string.
     verifies = settings.get("ssl_cert_reqs") != "none"
+    if settings.get("ssl_check_hostname") and not verifies:
+        raise ValueError("ssl_check_hostname=true conflicts with ssl_cert_reqs=none. Keep one")
     changes = {"ssl_check_hostname": verifies and settings.get("ssl_check_hostname", True)}
     if "ssl_min_version" in settings:
         changes["ssl_min_version"] = int(settings["ssl_min_version"])

@@ -21,18 +21,20 @@ unix_socket_dir =
 auth_type = any
 pool_mode = {mode}
 default_pool_size = 10
+ignore_startup_parameters = {ignored}
 """
 
 
 class PgBouncer(ServerProcess):
     """A pooler in front of `server`. `mode` is its pool mode: `session`, `transaction` or `statement`."""
 
-    def __init__(self, server: PostgreSQLServer, mode: str = "transaction") -> None:
+    def __init__(self, server: PostgreSQLServer, mode: str = "transaction", *, drops_options: bool = False) -> None:
         program = find_program("pgbouncer", "pgbouncer", "/usr/sbin", "/usr/local/bin", "/opt/homebrew/bin")
         port = free_port()
         directory = Path(tempfile.mkdtemp(prefix="politics-pgbouncer-"))
         settings = directory / "pgbouncer.ini"
-        settings.write_text(SETTINGS.format(target=server.port, port=port, mode=mode))
+        ignored = "options" if drops_options else ""
+        settings.write_text(SETTINGS.format(target=server.port, port=port, mode=mode, ignored=ignored))
         directory.chmod(0o755)
         super().__init__(port, [program, "--quiet", str(settings)], directory, **as_postgres())
 

@@ -111,7 +111,7 @@ def test_cron_examples_specify_a_store() -> None:
 
 def test_every_environment_variable_is_documented() -> None:
     code = "".join(path.read_text() for package in ("politics", "election") for path in ROOT.glob(f"{package}/**/*.py"))
-    variables = set(re.findall(r"environ(?:\.get\(|\[)[\"'](\w+)", code))
+    variables = set(re.findall(r"(?:environ\.get\(|environ\[|read_variable\()[\"'](\w+)", code))
     assert "POLITICS_STORE" in variables
     text = (ROOT / "docs/cli.md").read_text()
     assert [variable for variable in variables if f"`{variable}`" not in text] == []

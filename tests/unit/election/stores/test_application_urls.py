@@ -9,7 +9,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from election import BadStoreURL, open_register
-from election.stores import address_of, is_network_store, public_url
+from election.stores import ADAPTERS, address_of, is_network_store, public_url
 from election.stores.application_urls import with_own_options
 from politics.jobs import Queue
 from politics.jobs.database import Database
@@ -34,6 +34,7 @@ def libpq_settings(url: str) -> list[dict[str, Any]]:
         ("postgres://localhost/shop?pgbouncer=true&sslmode=require&connection_limit=1", {"sslmode": "require"}),
         ("postgresql://localhost/shop?schema=Tenant", {"options": '-csearch_path="Tenant"'}),
         ("postgresql://localhost/shop?options=-c%20search_path%3Da", {"options": "-c search_path=a"}),
+        ("postgresql://app@/shop?host=a:1&host=b:2", {"host": "a,b", "port": "1,2"}),
         ("postgresql://app:a+b@localhost/shop", {"password": "a+b"}),
         ("postgresql://localhost/shop?password=a+b%2Bc%20d&pool_timeout=5", {"password": "a+b+c d"}),
     ],
@@ -119,3 +120,9 @@ def test_url_without_a_safe_translation_is_rejected(url: str, keyword: str) -> N
         open_register(url)
     assert keyword in str(caught.value).replace(url, "")
     assert "hunter2" not in str(caught.value)
+
+
+def test_unknown_scheme_lists_every_supported_one() -> None:
+    with pytest.raises(BadStoreURL) as caught:
+        open_register("mongodb://localhost")
+    assert [scheme for scheme in ADAPTERS if f" {scheme}://" not in str(caught.value)] == []

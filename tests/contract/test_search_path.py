@@ -1,0 +1,121 @@
+"""A URL's schema holds for leases and job queues, behind poolers that reject or drop it."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+import sqlalchemy
+
+from election import StoreUnavailable
+from politics.jobs import BadJob, Queue
+from tests.contract import test_postgresql
+from tests.contract.conftest import client, permanent_error
+from tests.contract.test_application_urls import create_our_tables
+from tests.released import run_released
+from tests.support.servers.pgbouncer import PgBouncer
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.waiting import SOON
+
+pytestmark = pytest.mark.xdist_group("postgresql")
+postgresql = test_postgresql.postgresql
+database = test_postgresql.database
+
+behind_a_dropping_pooler = pytest.mark.parametrize("pooled", ["drops"], indirect=True)
+Schemas = Callable[[], set[str]]
+
+
+@pytest.fixture(params=["rejects", "drops"])
+def pooled(request: pytest.FixtureRequest, postgresql: PostgreSQLServer, database: str) -> Iterator[str]:
+    """The URL of a database with the schema `billing`, through a pooler that rejects or drops libpq's `options`."""
+    postgresql.sql("CREATE SCHEMA billing", database)
+    with PgBouncer(postgresql, drops_options=request.param == "drops") as pooler:
+        yield f"postgresql://postgres@127.0.0.1:{pooler.port}/{database}?timeout={SOON:g}"
+
+
+@pytest.fixture
+def schemas(postgresql: PostgreSQLServer, database: str) -> Schemas:
+    """A function that returns the schemas that hold our tables."""
+    query = "SELECT schemaname FROM pg_tables WHERE tablename LIKE 'politics%'"
+    return lambda: {name for (name,) in postgresql.sql(query, database)}
+
+
+def queue_error(url: str) -> str:
+    with Queue(url) as queue, pytest.raises(StoreUnavailable) as caught:
+        queue.put(1)
+    assert caught.value.permanent
+    return str(caught.value)
+
+
+def test_lost_schema_is_refused_before_any_write(pooled: str, schemas: Schemas) -> None:
+    for option in ("schema=billing", "options=-c%20search_path%3Dbilling,public", "options=--search-path%3Dbilling"):
+        assert "pooler" in permanent_error(f"{pooled}&{option}")
+        assert "pooler" in queue_error(f"{pooled}&{option}")
+    assert schemas() == set()
+
+
+def test_harmless_markers_work(pooled: str, schemas: Schemas) -> None:
+    create_our_tables(f"{pooled}&schema=public&supa=base-pooler.x&pgbouncer=true")
+    assert schemas() == {"public"}
+
+
+def test_schema_works_once_the_role_has_it(
+    pooled: str, schemas: Schemas, postgresql: PostgreSQLServer, database: str
+) -> None:
+    postgresql.sql(f"ALTER ROLE postgres IN DATABASE {database} SET search_path = billing, public")
+    create_our_tables(f"{pooled}&schema=billing")
+    assert "pooler" in permanent_error(f"{pooled}&schema=public")
+    assert schemas() == {"billing"}
+    create_our_tables(f"{postgresql.url_of(database)}&schema=public")
+    assert schemas() == {"billing", "public"}
+
+
+def test_search_path_that_another_client_leaks_has_no_effect(pooled: str) -> None:
+    with client(f"{pooled}&schema=public") as register, Queue(f"{pooled}&schema=public") as queue:
+        version = register.swap("a", b"", None)
+        queue.put(1)
+        with contextlib.closing(psycopg.connect(pooled.partition("?")[0], autocommit=True)) as other:
+            other.execute("SET search_path = billing")  # PgBouncer hands out the last used session first
+        assert register.version("a") == version
+        assert queue.size() == 1
+
+
+WRITE_A_CELL_AND_A_JOB = """
+import sys
+from election import open_register
+from politics.jobs import Queue
+open_register(sys.argv[1]).swap("old", b"1", None)
+Queue(sys.argv[1]).put("old")
+"""
+
+
+@behind_a_dropping_pooler
+def test_data_that_a_release_wrote_to_public_is_named_and_reachable(
+    pooled: str, postgresql: PostgreSQLServer, database: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    run_released("e33a3a07", WRITE_A_CELL_AND_A_JOB, f"{pooled}&schema=billing", folder=tmp_path)
+    assert "public.politics_cells" in permanent_error(f"{pooled}&schema=billing")
+    assert "public.politics_jobs" in queue_error(f"{pooled}&schema=billing")
+    with client(pooled) as register, Queue(pooled) as queue:
+        assert register.read("old") is not None
+        assert queue.size() == 1
+
+    create_our_tables(f"{postgresql.url_of(database)}&schema=billing")
+    for table in ("politics_cells", "politics_jobs"):
+        assert any(table in message and "public" in message for message in caplog.messages)
+    assert "billing.politics_jobs" in queue_error(f"{pooled}&schema=billing")
+
+
+@behind_a_dropping_pooler
+def test_user_connection_must_have_the_schema(pooled: str, postgresql: PostgreSQLServer, database: str) -> None:
+    create_our_tables(pooled)
+    url = pooled.partition("?")[0].replace("postgresql:", "postgresql+psycopg:")
+    engine = sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool)
+    with Queue(f"{postgresql.url_of(database)}&schema=billing") as queue:
+        with engine.begin() as connection:
+            with pytest.raises(BadJob, match="search_path"):
+                queue.put(1, on=connection)
+            connection.exec_driver_sql("SET LOCAL search_path = billing")
+            queue.put(1, on=connection)
+        assert queue.size() == 1

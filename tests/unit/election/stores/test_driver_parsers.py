@@ -1,0 +1,119 @@
+"""For a URL that a driver accepts, we use the same hosts, login and database, or refuse it with the cause."""
+
+import random
+import re
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import quote
+
+import psycopg
+import pytest
+import sqlalchemy
+from psycopg.conninfo import conninfo_to_dict
+from redis.connection import parse_url
+
+from election import BadStoreURL, open_register
+from politics.jobs.database import Database
+
+Target = dict[str, str]
+
+URLS_PER_DRIVER = 300
+HOSTS = ["localhost", "db.example.com", "192.0.2.1:6000", "[::1]:6001", "db.example.com:6002"]
+CAUSE = re.compile("percent-encode|%23|Keep one|ambiguous")
+
+
+def word(rng: random.Random, raw: str) -> str:
+    """Return a name or password. Some of its special characters that are listed in `raw` are not percent-encoded."""
+    parts = [rng.choice(["app", "Shop", "12"])]
+    for special in rng.choices(":/@?#+,;=&!$é ", k=rng.choice([0, 0, 1, 2])):
+        is_raw = special in raw and rng.random() < 0.5
+        parts += [special if is_raw else quote(special, safe=""), rng.choice(["x", "34"])]
+    return "".join(parts)
+
+
+def random_url(rng: random.Random, scheme: str) -> str:
+    user = word(rng, "+,!")
+    password = word(rng, ":/@?#+,;=&!$é")
+    login = rng.choice(["", f"{user}@", f"{user}:{password}@", f"{user}:{password}@"])
+    hosts = rng.choice(HOSTS)
+    database = rng.choice(["shop", "Shop", "shop-1", "a+b", "a#b"])
+    if scheme == "redis":
+        database = rng.choice(["", "0", "3"])
+        # A raw + is left out: redis-py reads it as a space in an option, and we keep it.
+        options = ["db=1", "db=2", "%64b=4", "protocol=3", f"username={word(rng, '')}", f"password={word(rng, ':/=')}"]
+    elif scheme.startswith("mysql"):
+        options = ["charset=utf8mb4", "connect_timeout=5", "ssl_verify_cert=true"]
+    else:
+        options = ["host=a.example.com", "host=b.example.com", "host=/run/postgresql", "port=7000", "port=7001"]
+        options += ["dbname=other", "sslmode=require", f"user={word(rng, '')}", f"password={word(rng, ':/?#')}"]
+        if scheme == "postgresql":
+            hosts = ",".join(rng.sample(HOSTS, rng.randint(1, 3)))
+        else:
+            options += ["host=a.example.com:7002", "host=b.example.com:7003"]
+    query = "&".join(rng.choices(options, k=rng.randint(0, 3)))
+    return f"{scheme}://{login}{hosts}/{database}?{query}".removesuffix("?")
+
+
+def target(settings: Any) -> Target:
+    names = ("host", "port", "user", "username", "password", "dbname", "database", "db")
+    return {name: str(settings[name]) for name in names if settings.get(name)}
+
+
+def sqlalchemy_settings(text: str) -> Any:
+    url = sqlalchemy.make_url(text)
+    settings = url.get_dialect()().create_connect_args(url)[1]
+    if any(isinstance(value, tuple) for value in settings.values()):
+        raise ValueError("the driver cannot take a repeated option")
+    if url.get_backend_name() == "mysql":
+        return {"port": 3306, **settings}
+    return settings
+
+
+def our_settings(opened: Any) -> Any:
+    """Return what a register or a job database passes to its driver."""
+    if isinstance(opened, Database):
+        return our_settings(opened._connections)
+    if hasattr(opened, "_conninfo"):
+        return conninfo_to_dict(opened._conninfo)
+    settings = opened._settings
+    if isinstance(settings, dict):
+        return settings
+    ((host, port),) = settings.endpoints
+    return {"host": host, "port": port, "database": settings.prefix, **vars(settings)}
+
+
+@pytest.mark.parametrize(
+    ("scheme", "driver", "use"),
+    [
+        ("postgresql", conninfo_to_dict, open_register),
+        ("postgresql", conninfo_to_dict, Database),
+        ("postgresql+psycopg", sqlalchemy_settings, open_register),
+        ("postgresql+psycopg", sqlalchemy_settings, Database),
+        ("mysql+pymysql", sqlalchemy_settings, open_register),
+        ("mysql+pymysql", sqlalchemy_settings, Database),
+        ("redis", parse_url, open_register),
+    ],
+)
+def test_url_means_what_it_means_to_its_driver(scheme: str, driver: Callable[[str], Any], use: Any) -> None:
+    rng = random.Random(1)
+    accepted = 0
+    wrong = []
+    for _ in range(URLS_PER_DRIVER):
+        url = random_url(rng, scheme)
+        try:
+            expected = target(driver(url))
+        except (ValueError, TypeError, psycopg.Error, sqlalchemy.exc.ArgumentError):
+            continue
+        if "@" in expected.get("host", ""):  # the driver has misread a password, and could not connect
+            continue
+        try:
+            found = target(our_settings(use(url)))
+        except BadStoreURL as error:
+            if not CAUSE.search(str(error).partition("': ")[2]):
+                wrong.append(f"{url}: {error}")
+            continue
+        accepted += 1
+        if found != expected:
+            wrong.append(f"{url}: {found} instead of {expected}")
+    assert not wrong, "\n".join(wrong[:8])
+    assert accepted > URLS_PER_DRIVER / 2
