@@ -27,16 +27,16 @@ POOLER_OPTIONS_HINT = "connection poolers reject options= in the URL. Use ALTER 
 
 TLS_SCHEMES = {"memcacheds", "etcds", "rediss"}
 
-_VARIABLE = re.compile(r"\$(?:\{[^}]*\}|\([^)]*\)|\w*)|\{\{.*?\}\}|<[\w -]+>|%[A-Za-z]\w*%(?![\w%])")
+_VARIABLE = re.compile(r"\$(?:\{[^}]*\}|\([^)]*\)|\w*)|\{\{[^{}]*\}\}|<[\w -]+>|%[A-Za-z]\w*%(?![\w%])")
 """An unexpanded variable: `$HOST`, `${HOST}`, `$(HOST)`, `{{ host }}`, `<host>` or `%HOST%`."""
 _SCHEME = re.compile(r"(?<![^\s,;])([\w+]+)://([^\s,;/]*)(?:/(?=[\s,;]))?")
 """A host with its own scheme, such as `http://host:port`, including a trailing `/` if another host follows."""
 _ADDRESS_PREFIX = re.compile(r"(?<![^\s,;])(?:memcached|inet|tcp):(?!\d+:)(?=[^\s,;/]+:\d)|^unix:(?=/)")
 """Prefixes that other libraries put before an address. In `memcached:11211`, `memcached` is the host name."""
 
-_CLUSTER_ENDPOINT = re.compile(r"[\w-]+\.\w+\.cfg\.(?!\d+\.)[\w.-]+\.amazonaws\.com")
+_CLUSTER_ENDPOINT = re.compile(r"(?<![\w-])[\w-]+\.\w+\.cfg\.(?!\d+\.)[\w.-]+\.amazonaws\.com")
 """The configuration endpoint of an ElastiCache cluster. Node endpoints have a number after `cfg`."""
-_SERVERLESS = re.compile(r"[\w.-]+\.serverless\.\w+\.cache\.amazonaws\.com", re.I)
+_SERVERLESS = re.compile(r"(?<![\w.-])[\w.-]+\.serverless\.\w+\.cache\.amazonaws\.com", re.I)
 """A serverless ElastiCache endpoint, which may shard its keys at any time."""
 
 
