@@ -51,7 +51,8 @@ def trim_url(url: str) -> str:
         return text
     file = re.fullmatch(r"sqlite[\w+]*:/{0,3}(.*)", text, re.I)
     ends_in_file = file and os.path.isfile(os.path.expanduser(file[1]))
-    ends_in_prefix = re.fullmatch(r"(?:etcds?|zookeeper)://(?:[^/?]|//)*+/[^?]*", text, re.I)
+    has_path = "/" in text.rpartition("://")[2]
+    ends_in_prefix = text.lower().startswith(("etcd", "zookeeper")) and has_path and "?" not in text
     if not (ends_in_file or ends_in_prefix):
         return text.rstrip()
     warn_once(log, "store URL %r ends in a space, so it is another store than the URL without it", str(redacted(text)))
