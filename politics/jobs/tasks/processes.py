@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from election.clock import SystemClock
 from election.retries import backoff
 from politics.runtime.daemon import EXIT_TIMED_OUT
+from politics.runtime.process_tree import TERMINATE_SECONDS, can_list_children
 from politics.runtime.run import Run
 
 log = logging.getLogger("politics")
@@ -22,7 +23,7 @@ log = logging.getLogger("politics")
 RELEASE_SECONDS = 2.0
 """Extra time, beyond their own grace period, that the processes get to release their jobs."""
 EXIT_POLL_SECONDS = 0.05
-"""The polling interval for a process's exit, on platforms without `os.waitid`."""
+"""The polling interval for the exit of a process group, and of a process on platforms without `os.waitid`."""
 STARTUP_SECONDS = 10.0
 """A process that runs for this long has started successfully, which resets the restart backoff."""
 
@@ -128,6 +129,10 @@ class WorkerProcesses(Run):
             time.sleep(EXIT_POLL_SECONDS)
         assert child.stdin
         child.stdin.close()
+        if status == EXIT_TIMED_OUT and can_list_children():
+            self._kill_group(child.pid, delay=TERMINATE_SECONDS)  # its reaper is sending SIGTERM to the job's commands
+        elif status:
+            self._kill_group(child.pid, delay=0.0)
         return status
 
     def _reap(self, child: subprocess.Popen[bytes]) -> int | None:
@@ -136,7 +141,13 @@ class WorkerProcesses(Run):
             if (status := child.poll()) is None:
                 return None
             self._children.remove(child)
-            if status:
-                with contextlib.suppress(OSError):  # the pid is not reused while its group has members
-                    os.killpg(child.pid, signal.SIGKILL)
             return status
+
+    def _kill_group(self, group: int, delay: float) -> None:
+        """Kill whatever is left of a process group after `delay` seconds. Its id is not reused while it has members."""
+        deadline = self._clock.now() + delay
+        with contextlib.suppress(OSError):  # the group is empty
+            while self._clock.now() < deadline:
+                os.killpg(group, 0)
+                time.sleep(EXIT_POLL_SECONDS)
+            os.killpg(group, signal.SIGKILL)

@@ -116,6 +116,30 @@ def test_timeout_kills_the_child_but_not_the_worker(site: Site) -> None:
     assert 'politics_jobs_total{result="failed",task="hang"} 1.0' in metrics()
 
 
+EXPORTER = """
+import subprocess
+from politics.jobs import Jobs
+
+jobs = Jobs("sqlite:///jobs.db")
+
+@jobs.task
+def export():
+    subprocess.run("trap 'sleep 0.1; rm busy; exit' TERM; touch busy; sleep 600 & wait", shell=True)
+
+export.later()
+"""
+
+
+def test_command_of_an_abandoned_job_can_clean_up(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(EXPORTER)
+    busy = tmp_path / "busy"
+    command = [sys.executable, "-m", "politics", "work", "shop.py", "--processes", "1", "--grace", "0.1"]
+    with running("env", "-C", tmp_path, *command) as worker:
+        until(busy.exists, "the command")
+        assert worker.stop() == 124
+        until(lambda: not busy.exists(), "its clean-up")
+
+
 def test_job_that_kills_its_process_is_dead_lettered(site: Site) -> None:
     poison = site.later("poison", queue="alone", retries=1)
     worker = site.work("--processes", 1, "--queues", "alone", lease=0.5)
