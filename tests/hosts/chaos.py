@@ -1,6 +1,7 @@
 """Inject random faults into a cluster of real processes, and report violations: `make chaos MINUTES=5`.
 
     python -m tests.hosts.chaos --minutes 5 --seed 7 --store redis --fast-failover
+    python -m tests.hosts.chaos --minutes 5 --job isolated
     python -m tests.hosts.chaos                         read fault names from stdin and print each result as JSON
 
 Each host is a network namespace. The store runs on one (three for a quorum or Sentinel, while SQLite is a shared file),
@@ -20,6 +21,10 @@ root user who can switch to another account.
 
 With `--fast-failover`, two of the three workers can prove each other dead. A killed worker's term then ends at its
 death instead of its deadline.
+
+With `--job isolated`, the workers set `isolate_runs`, and run a job and a command that never check the lease. Neither
+may write after a successor's election or first write. `--job thread` is the control: it runs the same job without the
+setting, and fails unless it finds such writes.
 
 **Longest time without a leader** in twelve runs on memcached (see docs/safety.md). The bound for a single fault is one
 lease, one poll and one second: 2.06 s.
@@ -67,12 +72,13 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-from tests.hosts.cluster import Cluster
+from tests.hosts import writes
+from tests.hosts.cluster import WORKER, Cluster
 from tests.hosts.faults import faults
 from tests.hosts.kinds import KINDS
 from tests.hosts.network import INSIDE, require
 from tests.hosts.prefork import ForkServer
-from tests.hosts.report import MAX_GAP_SECONDS, OVERLAPPING, TTL, Injection, analyze
+from tests.hosts.report import MAX_GAP_SECONDS, OVERLAPPING, TTL, Injection, Report, analyze
 from tests.support.harness import ROOT
 from tests.support.programs.token_worker import Diary, now
 from tests.support.waiting import DEADLINE, SOON, until
@@ -81,6 +87,10 @@ LONG_FAULT_SECONDS = 1.8 * TTL
 """Duration in seconds of a fault that may end the leader's term."""
 SHORT_FAULT_SECONDS = 1.2 * TTL
 """Duration in seconds of a fault that must not end it. This is still longer than a lease."""
+JOB_OPTIONS = {"iteration_length": TTL / 2, "seconds": 3 * TTL, "grace": TTL / 2}
+"""With `--job`, runs follow each other without a break, and outlast both a failover and a shutdown."""
+FIRST_JOB_FAULTS = ("leader paused", "leader killed", "leader cut from store", "leader terminated")
+"""Each ends a run in a different way, so even the shortest test injects them all."""
 
 
 class Chaos:
@@ -147,8 +157,60 @@ class Chaos:
             # Let the workers notice the recovery: a pending store call may take half a second to time out.
             self.stopping.wait(self.rng.uniform(0.6, 1.2))
 
+    def check_writes(self, report: Report) -> None:
+        """Add the findings about the job's file to the report, once the cluster has stopped."""
+        lines = self.cluster.diary.with_name("effects").read_text().splitlines()
+        fences = [int(line.split()[0]) for line in lines]
+        if fences != sorted(fences):
+            report.overlaps.append("a write was accepted after one with a higher fencing token")
 
-def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover: bool) -> int:
+
+class JobChaos(Chaos):
+    """For `--job`: injects each fault while the job and its command are writing, however long a run takes to start."""
+
+    def __init__(self, cluster: Cluster, rng: random.Random, stopping: threading.Event, *, isolated: bool) -> None:
+        super().__init__(cluster, rng, stopping)
+        self._isolated = isolated
+        self._path = cluster.diary.with_name(writes.FILE)
+        self._fence_at_fault = 0
+
+    def inject(self, kind: str, *kinds: str, hold: Callable[[], object]) -> Injection:
+        if not self._isolated:  # a worker exits if it cannot stop its job
+            self.cluster.start(*self.cluster.workers)
+        self._wait_for_writes()
+        self._fence_at_fault = self.cluster.fence
+        return super().inject(kind, *kinds, hold=hold)
+
+    def rounds(self, seconds: float) -> None:
+        """Hold each of `FIRST_JOB_FAULTS` until a successor writes, and spend the remaining time on random faults."""
+        end = now() + seconds
+        for kind in FIRST_JOB_FAULTS:
+            if kind in self.faults and not self.stopping.is_set():
+                self.inject(kind, hold=lambda: self._wait_for_writes(above_fence=self._fence_at_fault))
+        super().rounds(end - now())
+
+    def _wait_for_writes(self, above_fence: int = 0) -> None:
+        offset = self._path.stat().st_size
+
+        def is_writing() -> bool:
+            if not self.cluster.leader() or self.cluster.fence <= above_fence:
+                return False
+            return self.cluster.fence in writes.writing_terms(writes.read(self._path, offset))
+
+        until(is_writing, "the leader's job and its command to write")
+
+    def check_writes(self, report: Report) -> None:
+        written = writes.read(self._path)
+        report.effects = sum(write.source != writes.ELECTION for write in written)
+        report.job_figures["terms with writes"] = len(writes.writing_terms(written))
+        report.job_figures["overlapping jobs and commands"] = len(writes.overlaps(written))
+        report.errors += writes.violations(written, isolated=self._isolated)
+        if not self._isolated:  # nothing ends the command of a killed worker
+            report.job_figures["orphaned processes"] = len(report.left_behind)
+            report.left_behind = []
+
+
+def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover: bool, job: str | None) -> int:
     """Run the cluster inside the namespaces. Closing stdin ends the run early."""
     fork_server = ForkServer()
     rng, stopping, lines = random.Random(seed), threading.Event(), queue.SimpleQueue[str]()
@@ -167,10 +229,18 @@ def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover
         "on_failover": rng.choice(["rerun", "skip"]) if minutes else "rerun",
         "fast_failover": fast_failover,
     }
+    program = WORKER
+    make_chaos: Callable[..., Chaos] = Chaos
+    if job:
+        isolated = job == "isolated"
+        options |= JOB_OPTIONS | {"isolate_runs": isolated}
+        program = "tests.hosts.unchecked_worker"
+        make_chaos = partial(JobChaos, isolated=isolated)
+        (directory / writes.FILE).touch()
     errors = []
     (directory / "effects").touch()
-    with Cluster(directory, rng, KINDS[store], fork_server, **options) as cluster:
-        chaos = Chaos(cluster, rng, stopping)
+    with Cluster(directory, rng, KINDS[store], fork_server, program, **options) as cluster:
+        chaos = make_chaos(cluster, rng, stopping)
         try:
             if minutes:
                 chaos.rounds(60 * minutes)
@@ -184,9 +254,7 @@ def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover
     report = analyze(cluster.events, chaos.injections)
     report.errors += errors
     report.left_behind += cluster.surviving_processes
-    fences = [int(line.split()[0]) for line in (directory / "effects").open()]
-    if fences != sorted(fences):
-        report.overlaps.append("a write was accepted after one with a higher fencing token")
+    chaos.check_writes(report)
     if minutes:
         print(f"seed {seed}, {store}, {json.dumps(options)}\n{report}", flush=True)
     else:
@@ -226,7 +294,12 @@ def inject_and_report(chaos: Chaos, kind: str) -> None:
 
 @contextlib.contextmanager
 def start_run(
-    seed: int, minutes: float = 0.0, keep: bool = False, store: str = "memcached", fast_failover: bool = False
+    seed: int,
+    minutes: float = 0.0,
+    keep: bool = False,
+    store: str = "memcached",
+    fast_failover: bool = False,
+    job: str | None = None,
 ) -> Iterator["subprocess.Popen[str]"]:
     """Start a run in new namespaces. It is killed when the block or this process exits.
 
@@ -237,6 +310,8 @@ def start_run(
     directory = tempfile.mkdtemp(prefix="politics-hosts-")
     run = ["-m", "tests.hosts.chaos", f"--seed={seed}", f"--minutes={minutes}", f"--inside={directory}"]
     run += [f"--store={store}", *["--fast-failover"] * fast_failover]
+    if job:
+        run.append(f"--job={job}")
     pipes = {"stdin": subprocess.PIPE, "stdout": None if minutes else subprocess.PIPE}
     # In a new session, Ctrl-C reaches only this process. It then closes the child's stdin, and the child reports.
     process = subprocess.Popen([*INSIDE, sys.executable, *run], cwd=ROOT, text=True, start_new_session=True, **pipes)
@@ -265,15 +340,18 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     parser.add_argument("--store", choices=KINDS, default="memcached")
     parser.add_argument("--fast-failover", action="store_true", help="turn the setting on in every worker")
+    parser.add_argument("--job", choices=("isolated", "thread"), help="run a job that never checks its lease")
     parser.add_argument("--keep", action="store_true", help="keep the event log even if the run passes")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.inside:
-        return inside(arguments.inside, arguments.seed, arguments.minutes, arguments.store, arguments.fast_failover)
+        return inside(
+            arguments.inside, arguments.seed, arguments.minutes, arguments.store, arguments.fast_failover, arguments.job
+        )
     print(f"seed {arguments.seed}, {arguments.store}: about {arguments.minutes:g} minutes", flush=True)
     try:
         with start_run(
-            arguments.seed, arguments.minutes, arguments.keep, arguments.store, arguments.fast_failover
+            arguments.seed, arguments.minutes, arguments.keep, arguments.store, arguments.fast_failover, arguments.job
         ) as process:
             return process.wait()
     except KeyboardInterrupt:

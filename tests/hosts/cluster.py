@@ -24,6 +24,7 @@ from tests.support.programs.token_worker import Diary, now
 from tests.support.waiting import DEADLINE, until
 
 GROUP = "pork"
+WORKER = "tests.hosts.worker"
 CLAIM_FRESH_SECONDS = 0.15
 """A worker counts as the leader for this many seconds after a claim. Leaders log a claim every 20 ms."""
 
@@ -31,7 +32,16 @@ CLAIM_FRESH_SECONDS = 0.15
 class Cluster:
     """The hosts and their processes. On exit, it stops them and lists any that remain in `surviving_processes`."""
 
-    def __init__(self, folder: Path, rng: random.Random, kind: Kind, fork_server: ForkServer, **options: Any) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        rng: random.Random,
+        kind: Kind,
+        fork_server: ForkServer,
+        program: str = WORKER,
+        **options: Any,
+    ) -> None:
+        self._program = program
         self.rng, self.kind, self._fork_server = rng, kind, fork_server
         # The switch draws a random number per frame, so it needs a separate generator to keep the faults reproducible.
         self.network = Network(random.Random(rng.random()))
@@ -90,7 +100,7 @@ class Cluster:
                 continue
             self._started += 1
             started.append(name := f"{host}/{self._started}")
-            worker = [sys.executable, "-m", "tests.hosts.worker", str(self.diary), name, json.dumps(self._options)]
+            worker = [sys.executable, "-m", self._program, str(self.diary), name, json.dumps(self._options)]
             environment = os.environ | {"POLITICS_INTERFACES": self.network.hosts[host].address}
             # The first two hosts share their crash marks, like containers on one machine.
             (marks := self.diary.parent / ("marks" if host in self.workers[:2] else "other marks")).mkdir(exist_ok=True)

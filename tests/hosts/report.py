@@ -54,6 +54,7 @@ class Report:
     longest: float = 0.0
     after: dict[str, float] = field(default_factory=dict)
     recovery: dict[str, float] = field(default_factory=dict)
+    job_figures: dict[str, int] = field(default_factory=dict)
 
     @property
     def broken(self) -> list[str]:
@@ -74,6 +75,7 @@ class Report:
             "slot sequences started at 1": self.slots["sequences"],
             "writes": self.effects,
             "writes fenced off": self.fenced_off,
+            **self.job_figures,
             "processes left behind": len(self.left_behind),
             "longest time without a leader": f"{self.longest:.2f} s",
             f"single faults above {MAX_GAP_SECONDS:.2f} s": len(self.late),
