@@ -261,7 +261,7 @@ def options(words: str, command: Any) -> Iterator[tuple[str, str]]:
         if each.required:
             arguments.append(Parameter(each.name, Parameter.KEYWORD_ONLY))
         parameter = inspect.signature(command.callback).parameters.get(each.name)
-        yield from option_entries(words, each, parameter)
+        yield from option_entries(words, each, parameter, choices_of(command, each))
     yield words, str(Signature(sorted(arguments, key=lambda argument: argument.kind)))
     if words != "politics":  # top-level commands are loaded lazily, by the caller
         for name, inner in getattr(command, "commands", {}).items():
@@ -277,12 +277,20 @@ def positional_parameters(argument: Any) -> Iterator[Parameter]:
         yield Parameter(f"more_{argument.name}", Parameter.VAR_POSITIONAL)
 
 
-def option_entries(words: str, option: Any, parameter: Parameter | None) -> Iterator[tuple[str, str]]:
+def choices_of(command: Any, option: Any) -> list[enum.Enum]:
+    """Return the members of the enum that an option is annotated with, if any."""
+    hint = typing.get_type_hints(command.callback).get(option.name)
+    kinds = (hint, *typing.get_args(hint))
+    return [choice for kind in kinds if isinstance(kind, enum.EnumType) for choice in kind]
+
+
+def option_entries(
+    words: str, option: Any, parameter: Parameter | None, choices: list[enum.Enum]
+) -> Iterator[tuple[str, str]]:
     """Yield the entries for one option: its spellings, choices, default and environment variable."""
     for name in (*option.opts, *option.secondary_opts):
         yield f"{words} {name}", "" if option.is_flag else "VALUE..." if option.multiple else "VALUE"
-        if parameter and isinstance(parameter.default, enum.Enum):
-            yield from ((f"{words} {name} {choice}", "") for choice in type(parameter.default))
+        yield from ((f"{words} {name} {choice}", "") for choice in choices)
     if parameter and parameter.default not in (None, False) and is_literal(parameter.default):
         yield f"{words} {option.opts[-1]}, default", repr(parameter.default)
     if option.envvar:
