@@ -21,7 +21,9 @@ class Report:
 def local_report(worker: Daemon, lease: str) -> Report | None:
     """Judge one of a worker's leases. Return None unless the worker is running and has polled the store."""
     run = run_of(worker)
-    seen = run.observation(lease) if run else None
+    if run is None:
+        return None
+    seen = run.observation(lease)
     if seen is None:
         return None
     now = wall_ms() / 1000
@@ -32,4 +34,4 @@ def local_report(worker: Daemon, lease: str) -> Report | None:
         record_error=seen.record_error,
         stuck=seen.stuck,
     )
-    return Report(status, verdict(status, now, evidence), worker.group)
+    return Report(status, verdict(status, now, evidence), run.group)
