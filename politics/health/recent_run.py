@@ -12,14 +12,14 @@ from politics.health.verdict import Problem, Reason, Severity, format_time
 from politics.worker.cron import state as ticks
 
 
-class Finding(NamedTuple):
+class Recency(NamedTuple):
     """The result for one job. `level` is None if the store cannot tell yet."""
 
     level: Severity | None
     text: str
 
 
-def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float, *, has_members: bool) -> Finding:
+def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float, *, has_members: bool) -> Recency:
     """Check that a successful run has started since the Unix time `earliest`.
 
     Args:
@@ -34,41 +34,41 @@ def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float,
     if not status.succeeded:
         is_lost = status.state in (LeaseState.VACANT, LeaseState.RESTORED) and has_members
         if is_lost or status.state is LeaseState.MISSING:
-            return Finding(None, "The store has no record of a run. It may have been restarted.")
+            return Recency(None, "The store has no record of a run. It may have been restarted.")
         if status.kind is JobKind.CONTINUOUS or (has_members and not status.has_runs):
             return _first_of(problems, Reason.FAILING) or _led_since(status, earliest)
     level, text = _succeeded_since(status, earliest)
     if status.running:
         text += " A run is in progress."
-    return Finding(level, text)
+    return Recency(level, text)
 
 
-def shards_are_running(problems: Sequence[Problem]) -> Finding:
+def shards_are_running(problems: Sequence[Problem]) -> Recency:
     """Check a sharded group, given the verdict on all its shards."""
     found = _first_of(problems, Reason.SPLIT, Reason.SHARDS, Reason.FAILING)
-    return found or Finding(Severity.OK, "Each shard has an owner.")
+    return found or Recency(Severity.OK, "Each shard has an owner.")
 
 
-def _first_of(problems: Sequence[Problem], *reasons: Reason) -> Finding | None:
+def _first_of(problems: Sequence[Problem], *reasons: Reason) -> Recency | None:
     for problem in problems:
         if problem.reason in reasons:
-            return Finding(problem.level, problem.text)
+            return Recency(problem.level, problem.text)
     return None
 
 
-def _led_since(status: LeaseStatus, earliest: float) -> Finding:
+def _led_since(status: LeaseStatus, earliest: float) -> Recency:
     if status.written < earliest:
-        return Finding(Severity.CRITICAL, "It has had no leader in that time.")
-    return Finding(Severity.OK, "It runs continuously, and has had a leader in that time.")
+        return Recency(Severity.CRITICAL, "It has had no leader in that time.")
+    return Recency(Severity.OK, "It runs continuously, and has had a leader in that time.")
 
 
-def _succeeded_since(status: LeaseStatus, earliest: float) -> Finding:
+def _succeeded_since(status: LeaseStatus, earliest: float) -> Recency:
     if status.succeeded:
         level = Severity.CRITICAL if status.succeeded < earliest else Severity.OK
-        return Finding(level, f"The last successful run started at {format_time(status.succeeded)}.")
+        return Recency(level, f"The last successful run started at {format_time(status.succeeded)}.")
     if status.work in (ticks.NONE, ticks.RUNNING) and not status.failures.count:
         elected = status.fence / 1000  # a fencing token approximates the election time
         last_active = status.written if status.unfinished else elected
         if last_active >= earliest:
-            return Finding(None, "No finished run is recorded yet.")
-    return Finding(Severity.CRITICAL, "No run has succeeded.")
+            return Recency(None, "No finished run is recorded yet.")
+    return Recency(Severity.CRITICAL, "No run has succeeded.")

@@ -7,7 +7,7 @@ import enum
 from collections.abc import Sequence
 from dataclasses import replace
 
-from politics.health.recent_run import Finding, ran_since, shards_are_running
+from politics.health.recent_run import Recency, ran_since, shards_are_running
 from politics.health.verdict import Problem, Reason, worst_first, worst_level
 from politics.ops.overview.incidents import HOUR
 from politics.ops.overview.row import Row
@@ -61,7 +61,7 @@ def check_recent_runs(rows: Sequence[Row], within: float) -> tuple[Status, str]:
     return worst, " ".join(messages[worst])
 
 
-def _recent_run(row: Row, earliest: float) -> Finding:
+def _recent_run(row: Row, earliest: float) -> Recency:
     if row.shards:
         return shards_are_running(row.problems)
     lease = replace(row.lease, succeeded=row.last_success)
