@@ -20,7 +20,8 @@ from election.stores.access import ServerAccess
 from election.stores.memcached import connection
 from election.stores.memcached.connection import IDENTITY_KEY, epoch_flags
 from election.stores.memcached.protocol import CachedItem, format_item_response, key
-from election.stores.memcached.register import DATA_LOSS_STATS, MemcachedRegister
+from election.stores.memcached.register import MemcachedRegister
+from election.stores.memcached.server_state import DATA_LOSS_STATS
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import TIMEOUT, TTL, Store
 from tests.simulation.threads import Process, Threading
