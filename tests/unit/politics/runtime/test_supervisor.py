@@ -4,15 +4,18 @@ import asyncio
 import subprocess
 import sys
 import threading
+from unittest.mock import Mock, create_autospec
 
 import pytest
 
 from election import Candidate, LeadershipLost, LeasePolicy
+from politics.runtime import user_code
+from politics.runtime.child_processes import JobChildren
 from politics.runtime.outcome import Ending
-from politics.runtime.supervisor import JobSupervisor
-from politics.runtime.time_limits import Limits, StopReason
+from politics.runtime.supervisor import KILL_SECONDS, JobSupervisor
+from politics.runtime.time_limits import JobProcess, Limits, StopReason
 from politics.testing.turns import TurnThread
-from tests.support.observed_worker import ObservedWorker, fail
+from tests.support.observed_worker import ObservedWorker, fail, wait_until_stopped
 from tests.support.waiting import DEADLINE
 
 GRACE_SECONDS = 5
@@ -21,7 +24,7 @@ GRACE_SECONDS = 5
 class Host:
     """Plays the run that owns a supervisor and one lease, and notes the steps that the supervisor asks of it."""
 
-    def __init__(self, clock, store):
+    def __init__(self, clock, store, **options):
         self.clock = clock
         self.lease = Candidate(store.link(), "job", LeasePolicy(1000), clock=clock).attempt()
         self.steps = []
@@ -34,6 +37,7 @@ class Host:
             start_thread=self.start_thread,
             resign=lambda lease: self.resign(lease),
             after_abandon=lambda _lease, reason: self.steps.append(reason),
+            **options,
         )
 
     def start_thread(self, target):
@@ -169,6 +173,7 @@ def test_time_limit_of_an_async_job_shows_where_it_was(fake_clock, caplog):
         (None, "returns", False),
         (None, "fails", False),
         ("interrupt", "returns", True),
+        ("expiry", "returns", True),
         ("start_no_more_jobs", "returns", False),
         ("start_no_more_jobs", "fails", True),
     ],
@@ -182,14 +187,53 @@ def test_leftover_command_is_ended_only_if_the_job_was_stopped(host, fake_clock,
         REACTIONS[reaction](lease)
 
     host.call(job)
-    if stop:
+    host.start_thread(lambda: host.supervisor.call_hook(host.hang, host.lease))
+    fake_clock.advance(0)
+    assert host.supervisor.child_pids() == {commands[0].pid}
+    if stop == "expiry":  # before anything has set `lost`
+        host.lease.remaining = lambda: 0.0
+    elif stop:
         getattr(host.supervisor, stop)("SIGTERM")
     fake_clock.advance(10)
     echo, _ = commands[0].communicate(b"alive", timeout=DEADLINE)
     assert echo == (b"" if is_ended else b"alive")
 
 
+def test_job_that_has_returned_is_not_abandoned_while_its_commands_are_ended(host, fake_clock, monkeypatch):
+    monkeypatch.setattr(JobChildren, "end_commands", lambda *_: fake_clock.advance(20))
+    host.call(lambda lease: lease.lost.wait(), time_limit=1)
+    fake_clock.advance(30)
+    assert host.steps == [Ending.DONE]
+
+
+def test_finished_job_no_longer_follows_its_term(host, monkeypatch):
+    find = Mock(return_value=set())
+    monkeypatch.setattr(JobChildren, "find", find)
+    host.call(lambda _lease: None)
+    find.reset_mock()
+    host.supervisor.interrupt("SIGTERM")
+    find.assert_not_called()
+
+
+def test_time_limit_keeps_the_error_that_the_job_raised_last(host, fake_clock):
+    def job(lease):
+        try:
+            wait_until_stopped(lease)
+        finally:
+            fail(lease)
+
+    host.call(job, time_limit=1)
+    fake_clock.advance(2)
+    assert isinstance(host.outcomes[0].error.__cause__, ValueError)
+
+
 # Hooks.
+
+
+def test_database_connections_are_cleaned_up_around_a_hook(host, monkeypatch):
+    monkeypatch.setattr(user_code.django, "close_stale_connections", lambda **_: host.steps.append("clean-up"))
+    host.supervisor.call_hook(host.steps.append, host.lease, "hook")
+    assert host.steps == ["clean-up", "hook", "clean-up"]
 
 
 def test_error_of_a_hook_is_logged_and_described_unless_it_is_fatal(host, caplog):
@@ -282,6 +326,54 @@ def test_shutdown_releases_a_lease_without_a_job(host, caplog):
     assert "did not stop" in caplog.text
 
 
+@pytest.mark.parametrize(("can_isolate", "is_job"), [(True, True), (True, False), (False, True)])
+def test_isolation_is_suggested_only_where_it_would_help(fake_clock, fake_store, caplog, can_isolate, is_job):
+    host = Host(fake_clock, fake_store, can_isolate=can_isolate)
+    if is_job:
+        host.call(host.hang)
+    else:
+        host.supervisor.hold(host.lease)
+        host.start_thread(lambda: host.supervisor.call_hook(host.hang, host.lease))
+    fake_clock.advance(1)
+    assert not host.supervisor.kill_isolated()
+    assert host.supervisor.abandon_all()
+    assert ("isolate_runs" in caplog.text) == (can_isolate and is_job)
+
+
+# A job that has its own process. The integration tests use real ones.
+
+
+@pytest.fixture
+def process():
+    return create_autospec(JobProcess, instance=True)
+
+
+def test_isolated_job_is_killed_and_keeps_its_lease_until_it_is_dead(host, fake_clock, process):
+    host.call(host.hang, time_limit=1, process=process)
+    fake_clock.advance(GRACE_SECONDS)
+    process.kill.assert_not_called()
+    fake_clock.advance(2)
+    process.kill.assert_called_once()
+    host.supervisor.abandon_all()
+    assert host.steps == []
+
+
+@pytest.mark.parametrize(("dies_after", "waits"), [(2, 2), (50, KILL_SECONDS)])
+def test_shutdown_kills_an_isolated_job_and_waits_for_its_release(host, fake_clock, process, dies_after, waits):
+    host.call(lambda lease: (fake_clock.advance(dies_after), host.supervisor.release(lease)), process=process)
+    before = fake_clock.now()
+    assert host.supervisor.kill_isolated()
+    process.kill.assert_called_once()
+    assert fake_clock.now() - before == pytest.approx(waits, abs=0.5)
+
+
+def test_children_of_an_isolated_job_count_during_a_shutdown(host, process):
+    process.has_used_children.return_value = True
+    host.supervisor.start_no_more_jobs("SIGTERM")
+    host.call(fail, process=process)
+    assert host.steps == [Ending.INTERRUPTED]
+
+
 # Holding leases.
 
 
@@ -296,7 +388,8 @@ def test_lease_is_released_after_an_error_and_the_first_error_is_kept(host):
 def test_lease_is_no_longer_held_even_if_the_release_raises(host):
     host.resign = fail
     with pytest.raises(ValueError, match="on purpose"), host.supervisor.holding(host.lease):
-        assert host.supervisor.held == (host.lease,)
+        held_in_block = host.supervisor.held
+    assert held_in_block == (host.lease,)
     assert host.supervisor.held == ()
 
 

@@ -5,17 +5,19 @@ import logging
 import sys
 from itertools import pairwise
 from typing import Any
-from unittest.mock import create_autospec
+from unittest.mock import Mock, create_autospec
 
 import pytest
 
-from election import Event, ask_to_resign, look
+from election import Candidate, Event, ask_to_resign, look
 from election.events import EventKind
 from election.record import State
 from election.testing import Fault
-from politics import Retry, ShardWorker, StaticQueueWorker, Term, TokenWorker, run_history
+from politics import Group, Retry, ShardWorker, StaticQueueWorker, Term, TokenWorker, run_history
+from politics.runtime import user_code
 from politics.testing import Rehearsal, TwoWorkers, WorkerClock
-from politics.worker.campaign import Announcer
+from politics.worker.campaign import Announcer, TokenRun
+from politics.worker.priority import BID
 from tests.support.observed_worker import GROUP, ObservedWorker, fail, wait_until_stopped
 
 # One term.
@@ -125,13 +127,23 @@ def test_job_that_exits_stops_the_worker(fake_clock):
 def test_on_elected_that_exits_counts_as_an_attempt(fake_clock, fake_store):
     first = ObservedWorker()
     first.on_elected = lambda _term: sys.exit(3)
-    first.begin()
+    run = first.begin()._run
     fake_clock.advance(1)
     assert (first.running, first.terms) == (False, [])
+    assert isinstance(run.failure, SystemExit)
     assert [run.outcome for run in run_history(GROUP, store=fake_store.link())] == ["failed"]
     second = ObservedWorker().begin()
     fake_clock.advance(3)
     assert [(term.iteration, term.attempt) for term in second.terms] == [(1, 2)]
+
+
+def test_history_has_the_attempt_in_which_on_elected_exited(fake_clock, fake_store):
+    for _ in range(2):
+        worker = ObservedWorker()
+        worker.on_elected = lambda _term: sys.exit(3)
+        worker.begin()
+        fake_clock.advance(2)
+    assert [run.attempt for run in run_history(GROUP, store=fake_store.link())] == [2, 1]
 
 
 def test_warning_of_a_slow_job_names_its_line(fake_clock, logged):
@@ -159,7 +171,73 @@ def test_worker_announces_itself_and_its_term(fake_clock):
     announcer.leave.assert_called_once()
 
 
+def test_pause_is_logged_once_even_if_the_leader_changes(fake_clock, fake_store, caplog):
+    caplog.set_level(logging.INFO)
+    first = ObservedWorker(sticky=True, iteration_length=600).begin()
+    ObservedWorker(sticky=True, iteration_length=600).begin()
+    fake_clock.advance(1)
+    Group(GROUP, store=fake_store.link()).pause()
+    fake_clock.advance(5)
+    assert caplog.text.count("paused by") == 1
+    first.stop()
+    fake_clock.advance(5)
+    assert caplog.text.count("paused by") == 1
+
+
+def test_sticky_leader_campaigns_again_if_it_cannot_record_the_next_iteration(fake_clock, fake_store):
+    worker = ObservedWorker(sticky=True).begin()
+    fake_clock.advance(9)
+    fake_store.cut()
+    fake_clock.advance(15)
+    fake_store.heal()
+    fake_clock.advance(15)
+    assert worker.is_leader
+
+
+def test_history_is_complete_when_stop_returns(fake_clock, fake_store):
+    link = fake_store.link()
+    worker = ObservedWorker(store=link).begin(wait_until_stopped)
+    fake_clock.advance(1)
+    link.before = lambda _method: fake_clock.advance(0.1)
+    worker.stop()
+    assert [run.outcome for run in run_history(GROUP, store=fake_store.link())] == ["interrupted"]
+
+
+def test_worker_that_is_stopped_during_a_poll_does_not_take_the_lease(fake_clock, fake_store, logged):
+    link = fake_store.link()
+    worker = ObservedWorker(store=link).begin()
+    link.after = lambda _method: worker.stop()
+    fake_clock.advance(1)
+    assert (worker.running, worker.events, logged("elected")) == (False, [], [])
+
+
+def test_resume_is_logged_before_the_run_that_follows_it(fake_clock, fake_store, caplog):
+    caplog.set_level(logging.INFO)
+    group = Group(GROUP, store=fake_store.link())
+    worker = ObservedWorker(sticky=True).begin(lambda term: term.iteration > 1 and term.lost.wait())
+    fake_clock.advance(1)
+    group.pause()
+    fake_clock.advance(8.9)
+    group.resume()
+    fake_clock.advance(2)
+    assert worker.iterations == [1, 2]
+    assert "resumed" in caplog.text
+
+
 # Eligibility.
+
+
+def test_database_connections_are_cleaned_up_only_if_eligible_raises(fake_clock, monkeypatch):
+    worker = ObservedWorker().begin()
+    worker.is_eligible = False
+    fake_clock.advance(1)
+    cleanups = []
+    monkeypatch.setattr(user_code.django, "close_stale_connections", lambda **options: cleanups.append(options))
+    fake_clock.advance(5)
+    assert not cleanups
+    worker.eligible = lambda: 1 / 0
+    fake_clock.advance(5)
+    assert cleanups
 
 
 def test_sticky_leader_steps_down_when_it_is_no_longer_eligible(fake_clock, logged):
@@ -184,9 +262,10 @@ def test_eligible_that_raises_means_no_and_is_logged_once_per_outage(fake_clock,
     assert len([record for record in own_log.records if record.exc_info]) == 2
 
 
-def test_eligible_that_exits_stops_the_worker(fake_clock):
+@pytest.mark.parametrize("fatal", [SystemExit, KeyboardInterrupt])
+def test_eligible_that_exits_stops_the_worker(fake_clock, fatal):
     worker = ObservedWorker().begin()
-    worker.eligible = sys.exit
+    worker.eligible = Mock(side_effect=fatal)
     fake_clock.advance(1)
     assert not worker.running
 
@@ -294,7 +373,61 @@ def test_resign_moves_the_lease_off_a_preferred_worker_for_one_ttl(fake_clock, f
     assert preferred.is_leader  # long before the slot ends
 
 
+def test_preferred_worker_does_not_pause_between_its_terms(fake_clock):
+    worker = ObservedWorker(leader_priority=1).begin()
+    announce(worker, ["standby"])
+    fake_clock.advance(31)
+    assert worker.started_at[3] - worker.started_at[0] == pytest.approx(30, abs=0.05)
+
+
+def test_bid_of_a_stopped_worker_delays_a_takeover_by_half_an_iteration_at_most(fake_clock, fake_store):
+    lease = Candidate(fake_store.link(), GROUP).attempt()
+    lease.add_order(BID, [5, lease.fence])
+    lease.resign()
+    worker = ObservedWorker(iteration_length=0.6).begin()
+    released_at = fake_clock.now()
+    for _ in range(100):
+        fake_clock.advance(0.01)
+        worker._run._candidate.nudge()  # so that the time of its next poll does not matter
+    assert worker.started_at[0] - released_at == pytest.approx(0.3, abs=0.05)
+
+
+def test_preferred_leader_whose_hook_starts_to_fail_makes_way(fake_clock):
+    preferred = ObservedWorker(leader_priority=1).begin()
+    plain = ObservedWorker().begin()
+    fake_clock.advance(35)
+    preferred.on_elected = fail
+    fake_clock.advance(10)
+    assert (preferred.iterations[-1], plain.iterations[-1:]) == (4, [5])
+
+
 # A job that fails.
+
+
+def test_scheduled_job_yields_once_to_a_standby_that_it_has_seen_leading(fake_clock, logged):
+    """Waiting for a tick does not end the streak, and being re-elected does not count as another failure."""
+    earlier = ObservedWorker(schedule="*/5 * * * * *").begin()
+    ObservedWorker(schedule="*/5 * * * * *").begin(fail)
+    fake_clock.advance(4)
+    earlier.stop()
+    fake_clock.advance(15.5)
+    _stopped, yielded = logged("ended")
+    assert "failed 3 times" in yielded.reason
+
+
+@pytest.mark.parametrize("on_error", ["done", "retry"])
+def test_leader_that_only_hands_out_work_is_not_blamed_for_it(fake_clock, logged, monkeypatch, on_error):
+    monkeypatch.setattr(TokenRun, "delegates_work", True)
+    worker = ObservedWorker(sticky=True, on_error=on_error).begin(fail)
+    fake_clock.advance(41)
+    assert (worker.iterations, logged("ended")) == ([1, 2, 3, 4, 5], [])
+
+
+def test_workers_that_fail_together_do_not_retry_together(fake_clock):
+    first = ObservedWorker(group="first", on_error="retry").begin(fail)
+    second = ObservedWorker(group="second", on_error="retry").begin(fail)
+    fake_clock.advance(5)
+    assert first.started_at[1] != pytest.approx(second.started_at[1], abs=0.001)
 
 
 @pytest.mark.parametrize(("peers", "failures"), [(["standby"], 3), ([], 4)])
@@ -383,6 +516,23 @@ def test_failed_hook_leaves_the_run_to_a_standby_unless_that_would_skip_it(fake_
     assert broken.iterations == runs_here
     assert broken.iterations + healthy.iterations == [1, 2]
     assert logged("ended")[0].reason == "fail raised ValueError"
+
+
+@pytest.mark.parametrize("on_failover", ["rerun", "skip"])
+def test_idle_leader_whose_hook_fails_releases_the_lease_once(fake_clock, logged, on_failover):
+    worker = ObservedWorker(schedule="@daily", on_failover=on_failover)
+    worker.on_elected = fail
+    worker.begin()
+    fake_clock.advance(15)
+    assert (len(logged("ended")), worker.is_leader) == (1, True)
+
+
+def test_leader_whose_hook_fails_still_holds_the_lease_until_its_iteration_is_over(fake_clock, logged):
+    worker = ObservedWorker(on_failover="skip")
+    worker.on_elected = fail
+    worker.begin()
+    fake_clock.advance(9)
+    assert (worker.iterations, logged("ended")) == ([1], [])
 
 
 def make(base, name, runs, *, broken, blocks=False, **options):

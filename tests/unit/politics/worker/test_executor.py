@@ -4,13 +4,16 @@ import logging
 import os
 import sys
 import traceback
+from unittest.mock import Mock, create_autospec
 
 import pytest
 
 from election import LeadershipLost
+from election.events import EventKind
 from politics import Group, Retry, Scheduler, StaticQueueWorker, run_history
-from politics.runtime.outcome import CANCELED, TIME_LIMIT_EXCEEDED, Ending
-from politics.worker.executor import is_done
+from politics.runtime.outcome import CANCELED, TIME_LIMIT_EXCEEDED, Ending, Outcome
+from politics.runtime.time_limits import Limits
+from politics.worker.executor import JobInProcess, WorkExecutor, is_done
 from tests.support.observed_worker import GROUP, ObservedWorker, fail, wait_until_stopped
 from tests.unit.politics.worker.test_extra_runs import ALL_KINDS, failing
 from tests.unit.politics.worker.test_extra_runs import start as start
@@ -64,7 +67,14 @@ def test_end_is_emitted_and_logged(fake_clock, logged, end, kind, level, keyword
     (record,) = logged(kind)
     assert (record.levelno, bool(record.exc_info)) == (level, has_traceback)
     assert keyword in record.getMessage()
-    assert "None" not in record.getMessage()
+    assert "still running" not in record.getMessage()
+    assert not record.getMessage().endswith(" ")
+
+
+def test_job_that_cannot_run_in_this_process_is_interrupted(fake_clock):
+    worker = ObservedWorker().begin(Mock(side_effect=KeyboardInterrupt))
+    fake_clock.advance(3)
+    assert worker.run_events == ["slot_started", "slot_interrupted"]
 
 
 def test_last_rerun_that_loses_another_lease_has_failed(fake_clock):
@@ -110,6 +120,47 @@ def test_abandoned_job_is_reported_once_while_it_still_runs(
     fake_clock.advance(2)
     assert "finally returned" in caplog.text
     assert (worker.run_events, worker.running) == (["slot_started", kind], True)
+
+
+def test_abandoned_bucket_is_reported_although_it_has_no_history(fake_clock, logged):
+    worker = StaticQueueWorker(group="analyzer", buckets=1, time_limit=1, grace=1)
+    worker.start(lambda _bucket, _term: fake_clock.advance(5))
+    run = worker._run
+    fake_clock.advance(4)
+    assert len(logged("bucket_failed")) == 1
+    assert not isinstance(run.failure, Exception)
+
+
+def test_first_exit_of_on_event_is_kept():
+    executor = WorkExecutor(GROUP, print, None, lambda event: sys.exit(event.fence))
+    for fence in (1, 2):
+        executor.emit(EventKind.SLOT_DONE, fence, {})
+    assert executor.hook_exit.code == 1
+
+
+@pytest.mark.parametrize("has_note", [False, True])
+def test_error_without_frames_gets_a_traceback_only_for_its_note(fake_term, logged, has_note):
+    error = ValueError()
+    if has_note:
+        error.add_note("a hint")
+    WorkExecutor(GROUP, print, None, print).report_end(fake_term, Outcome(Ending.FAILED, error=error), done=True)
+    assert bool(logged("slot_failed")[0].exc_info) == has_note
+
+
+def test_canceled_run_names_its_reason_once(fake_term, logged):
+    WorkExecutor(GROUP, print, None, print).report_end(fake_term, Outcome(Ending.CANCELED, 1, CANCELED), done=True)
+    assert logged("slot_interrupted")[0].getMessage().count(CANCELED) == 1
+
+
+def test_isolated_job_runs_in_the_process_that_the_supervisor_may_kill(fake_term):
+    job = create_autospec(JobInProcess, instance=True)
+    supervisor = Mock()
+    WorkExecutor(GROUP, job, supervisor, print).run(fake_term, Limits())
+    call, _lease, _label, limits = supervisor.call.call_args.args
+    call()
+    assert limits.process is job.new_run.return_value
+    limits.process.run.assert_called_once()
+    job.assert_not_called()
 
 
 def test_job_does_not_start_if_the_term_ends_during_on_event(fake_clock):

@@ -2,21 +2,25 @@
 
 import logging
 import os
+import random
 import sys
 import threading
 from datetime import timedelta
 from itertools import pairwise
+from unittest.mock import Mock
 
 import pytest
 
-from election import look
+from election import Candidate, ask_to_resign, look
+from election.cell import write_orders
 from election.durations import YEAR_SECONDS
 from election.testing import Fault
 from politics import Group, Retry
 from politics.health.verdict import Severity
 from politics.runtime.outcome import Ending, Outcome
+from politics.worker.agenda import Assignment
 from politics.worker.attempts import MAX_CRASHES
-from politics.worker.iteration import retry_delay
+from politics.worker.iteration import IterationRunner, retry_delay, write_metadata
 from politics.worker.slots import Cause, read_failures
 from tests.support.observed_worker import GROUP, ObservedWorker, fail, wait_until_stopped
 from tests.unit.politics.worker.test_extra_runs import ALL_KINDS, ON_SCHEDULE, failing
@@ -50,6 +54,7 @@ def test_each_iteration_is_on_record_before_its_job_starts(fake_clock, note):
     worker = ObservedWorker(sticky=True).begin(lambda _term: seen.append((note()["slot"], note()["work"])))
     fake_clock.advance(11)
     assert seen == [(1, "running"), (2, "running")]
+    assert worker.terms[0].fence == worker.terms[1].fence
     assert worker.started_at[1] - worker.started_at[0] == pytest.approx(10, abs=0.01)
 
 
@@ -86,6 +91,33 @@ def test_trigger_ends_the_wait_for_the_next_iteration(fake_clock, group):
     group.trigger()
     fake_clock.advance(5)
     assert worker.iterations == [1, 2]
+
+
+def test_bid_ends_the_wait_for_the_next_iteration(fake_clock):
+    ObservedWorker(iteration_length=600, lease_ttl=4).begin()
+    preferred = ObservedWorker(iteration_length=600, lease_ttl=4, leader_priority=1).begin()
+    fake_clock.advance(15)
+    assert preferred.is_leader
+
+
+def test_write_under_a_term_that_has_ended_fails(fake_clock, fake_store, note):
+    lease = Candidate(fake_store.link(), GROUP).attempt()
+    assert write_metadata(lease, {"slot": 1}, "iteration 1", fake_clock, random.random)
+    lease.resign()
+    assert not write_metadata(lease, {"slot": 2}, "iteration 2", fake_clock, random.random)
+    assert note() == {"slot": 1}
+
+
+def test_decision_that_a_command_has_overtaken_is_erased_from_the_record(fake_clock, fake_store, note):
+    """The second decision matches the record as it was before the first one was written."""
+    lease = Candidate(fake_store.link(), GROUP).attempt()
+    idle = Assignment(1, "idle", note={"work": "none"}, run=False, needs_write=False)
+    agenda = Mock()
+    agenda.next.side_effect = [Assignment(2, "run", note={"work": "running"}), idle]
+    runner = IterationRunner(Mock(), agenda, fake_clock, retry=False, limit=None, rng=random.random)
+    write_orders(fake_store.link(), GROUP, lambda _record: {"paused": True})
+    assert runner.next(lease) is idle
+    assert note() == idle.note
 
 
 def test_idle_leader_does_not_write_between_renewals(fake_clock, fake_store):
@@ -144,7 +176,48 @@ def test_on_elected_that_exits_is_recorded(fake_clock, note, options, is_due, ev
     assert (worker.run_events, read_failures(note()).count) == (events, failures)
 
 
+def test_job_does_not_start_if_the_failure_of_its_hook_cannot_be_recorded(fake_clock, fake_store):
+    worker = ObservedWorker(on_failover="skip")
+    worker.on_elected = lambda term: (fake_store.cut(), fail(term))
+    worker.begin()
+    fake_clock.advance(15)
+    assert worker.run_events == []
+
+
+def test_on_elected_that_exits_in_a_shutdown_reports_skips_but_no_failure(fake_clock, note, caplog):
+    earlier = ObservedWorker().begin(wait_until_stopped)
+    fake_clock.advance(1)
+    earlier.stop()
+    worker = ObservedWorker(on_failover="skip")
+    worker.on_elected = lambda _term: (worker.stop(), sys.exit(3))
+    worker.begin()
+    fake_clock.advance(1)
+    assert "not rerunning" in caplog.text
+    assert (worker.events_of("slots_skipped"), read_failures(note()).count) == ([], 0)
+
+
 # After the job.
+
+
+def test_interrupted_run_is_repeated_by_the_same_worker_as_the_same_attempt(fake_clock, fake_store):
+    worker = ObservedWorker(iteration_length=60).begin(wait_until_stopped)
+    fake_clock.advance(1)
+    ask_to_resign(fake_store.link(), GROUP)
+    fake_clock.advance(9)
+    assert [(term.iteration, term.attempt) for term in worker.terms] == [(1, 1), (1, 1)]
+
+
+def test_run_that_is_left_to_the_next_leader_ends_the_term(fake_clock):
+    worker = ObservedWorker(sticky=True, on_error="retry").begin(fail)
+    fake_clock.advance(3)
+    assert worker.terms[1].fence > worker.terms[0].fence
+
+
+def test_overrun_ticks_are_reported_even_if_the_worker_then_stops(fake_clock):
+    worker = ObservedWorker(schedule=EVERY_TEN_SECONDS).begin(lambda term: term.lost.wait())
+    fake_clock.advance(35)
+    worker.stop()
+    assert len(worker.events_of("slots_skipped")) == 1
 
 
 @pytest.mark.parametrize(
@@ -163,7 +236,7 @@ def test_outcome_is_recorded_before_the_release(fake_clock, note, job, on_error,
     fake_clock.advance(0.2)
     worker.stop()
     recorded = read_failures(note())
-    assert (note()["work"], recorded.count, recorded.cause) == (work, failures, cause)
+    assert (note()["work"], recorded.count, note().get("cause", Cause.ERROR)) == (work, failures, cause)
 
 
 def test_job_that_keeps_exiting_is_given_up(fake_clock, failures):
@@ -202,11 +275,21 @@ def test_result_is_written_again_after_a_store_error(fake_clock, fake_store, not
     assert caplog.text.count("cannot record") == caplog.text.count("recorded iteration") == 1
 
 
-def test_abandoned_job_is_recorded_at_the_time_and_not_again_when_it_returns(fake_clock, note, caplog):
+def test_failed_write_is_not_repeated_without_a_pause(fake_clock, fake_store, note):
+    link = fake_store.link()
+    ObservedWorker(store=link).begin(lambda _term: link.fail(Fault.DROPPED))
+    fake_clock.advance(0.001)
+    assert note()["work"] == "running"
+    fake_clock.advance(2)
+    assert note()["work"] == "done"
+
+
+def test_abandoned_job_is_recorded_at_the_time_and_not_again_when_it_returns(fake_clock, fake_store, note, caplog):
     worker = ObservedWorker(iteration_length=60, time_limit=1, grace=1).begin(lambda _term: fake_clock.advance(5))
     for _ in range(2):
         fake_clock.advance(4)
         assert (note()["work"], note()["failures"], note()["cause"]) == ("done", 1, Cause.EXIT)
+        assert not look(fake_store.link(), GROUP).orders
         assert worker.run_events == ["slot_started", "slot_failed"]
     assert "finally returned" in caplog.text
     assert worker.is_leader
