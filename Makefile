@@ -5,6 +5,8 @@ ONE_FILE := $(and $(filter 1,$(words $(TESTS))),$(findstring .py,$(TESTS)))
 PROCESSES ?= $(if $(ONE_FILE),0,5)
 # Property tests get the same examples in every run. `make fuzz` draws new ones, except in CI.
 SEEDED := --hypothesis-seed $(or $(SEED),0)
+# Many containers set this. Every process would then compile pytest and its plugins again.
+unexport PYTHONDONTWRITEBYTECODE
 MYSQL ?= 8.4
 KUBERNETES ?= 1.34
 CONDA_PYTHON ?= 3.11.9
@@ -20,11 +22,29 @@ PYTEST := $(UNSEEDED_PYTEST) $(SEEDED)
 
 UNIT_TESTS := tests/unit
 
-# The unit tests, and the three entry points (TokenWorker, politics status, lookup URLs) with real processes.
-QUICK_TESTS := $(UNIT_TESTS) $(addprefix tests/integration/, \
+# Slow unit tests that depend on the interpreter, through bytecode, pickles, imports or threads.
+INTERPRETER_TESTS := $(addprefix tests/unit/, discovery/remote/test_encoding.py project/test_names.py \
+	politics/runtime/test_endings.py politics/sharing politics/test_pickling.py politics/test_rehearsal.py)
+
+# Other slow ones: add-ons, the project's own files, and long stretches of simulated time.
+SLOW_UNIT_TESTS := $(addprefix tests/unit/, \
+	discovery/tuples/test_model.py election/stores/test_driver_parsers.py \
+	project/test_architecture.py project/test_documentation.py project/test_packaging.py) \
+	$(addprefix tests/unit/politics/, \
+	integrations sharding cli/test_command_options.py cli/test_usage.py test_health.py test_monitor.py test_name_clash.py \
+	worker/test_changed_schedule.py worker/test_leadership.py worker/test_recorded_failures.py)
+
+# The three entry points (TokenWorker, politics status, lookup URLs) with real processes.
+ENTRY_POINT_TESTS := $(addprefix tests/integration/, \
 	examples/test_readme.py election/test_memcached_faults.py politics/worker/test_failover.py \
-	politics/peers/test_peers.py politics/cli/test_status.py \
+	politics/runtime/test_ordinary_jobs.py politics/peers/test_peers.py politics/cli/test_status.py \
 	discovery/test_registry_deployment.py discovery/test_registry_dnssd.py discovery/test_registry_loan.py)
+
+# `make test` runs QUICK_TESTS, and `make test-all` then runs every other file.
+DEFERRED_TESTS := $(INTERPRETER_TESTS) $(SLOW_UNIT_TESTS)
+QUICK_TESTS := $(UNIT_TESTS) $(ENTRY_POINT_TESTS) $(addprefix --ignore=,$(DEFERRED_TESTS))
+QUICK_FILES = $(ENTRY_POINT_TESTS) $(filter-out $(DEFERRED_TESTS) $(DEFERRED_TESTS:=/%),$(shell find tests/unit -name 'test_*.py'))
+SKIP_SLOW := $(if $(QUICK),$(addprefix --ignore=,$(SLOW_UNIT_TESTS)))
 
 # The store contract, without the files that start the command line or an earlier release for every store.
 DRIVER_TESTS := tests/contract $(addprefix --ignore=tests/contract/, test_cron.py test_other_versions.py test_released.py)
@@ -34,7 +54,8 @@ MINIMUM_TESTS := $(UNIT_TESTS) $(DRIVER_TESTS) tests/integration/politics/jobs/t
 	tests/security/test_dashboard.py tests/security/test_announcements.py \
 	tests/hosts/test_browsers.py tests/hosts/test_address_changes.py $(addprefix tests/integration/, \
 	politics/cli/test_cli.py politics/cli/test_terminal.py politics/cli/test_services.py politics/cli/test_metrics.py \
-	politics/integrations/test_apscheduler.py discovery/test_beacon.py discovery/test_dnssd.py discovery/test_http.py)
+	politics/integrations/test_apscheduler.py politics/integrations/test_django_beat.py \
+	discovery/test_beacon.py discovery/test_dnssd.py discovery/test_http.py)
 
 .PHONY: help demo test test-all coverage check docs mysql kubernetes minimum pythons conda conda-setup kubernetes-setup windows windows-setup release repeat bench bench-tiny simulate fuzz chaos clean memcached tools
 help:  ## list the targets
@@ -43,15 +64,15 @@ help:  ## list the targets
 demo: .venv/run  ## discovery, an election, a failover, a lookup and a borrow, in 30 seconds
 	@$(BIN)/python -m politics demo
 
-test: memcached .venv/test  ## unit tests and the three entry points; needs only memcached: TESTS=path ARGS="-k fence"
+test: memcached .venv/test  ## the core's unit tests and the three entry points; needs only memcached: TESTS=path ARGS="-k fence"
 	@$(BIN)/python $(PYTEST) $(or $(TESTS),$(QUICK_TESTS)) $(ARGS)
 
-test-all: test tools .venv/dev  ## make test, then the other servers, the browser and network namespaces (Debian or Ubuntu)
-	@$(BIN)/python $(PYTEST) $(addprefix --ignore=,$(QUICK_TESTS)) $(ARGS)
+test-all: test tools .venv/dev  ## make test, then the slow unit tests, the other servers, the browser and network namespaces (Debian or Ubuntu)
+	@$(BIN)/python $(PYTEST) $(addprefix --ignore=,$(QUICK_FILES)) $(ARGS)
 
-coverage: memcached .venv/dev  ## make test with branch coverage, reported in htmlcov/; pure modules need over 90%
+coverage: memcached .venv/dev  ## all unit tests and the entry points with branch coverage, reported in htmlcov/; pure modules need over 90%
 	@$(BIN)/coverage erase
-	@$(BIN)/coverage run $(PYTEST) $(QUICK_TESTS) $(ARGS)
+	@$(BIN)/coverage run $(PYTEST) $(UNIT_TESTS) $(ENTRY_POINT_TESTS) $(ARGS)
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage html --quiet && echo "Open htmlcov/index.html in a browser."
 	@$(BIN)/coverage json --quiet -o htmlcov/coverage.json
@@ -83,15 +104,15 @@ kubernetes: tools .venv/kubernetes $(KUBERNETES_BIN)  ## the Kubernetes store on
 minimum: tools .venv/minimum  ## a subset of the tests with the lowest supported version of each dependency: TESTS=path
 	@.venv/minimum/bin/python $(PYTEST) $(or $(TESTS),$(MINIMUM_TESTS)) $(ARGS)
 
-pythons: tools .venv/pythons  ## unit and contract tests on every other supported Python: VERSIONS=3.15 TESTS=path
+pythons: tools .venv/pythons  ## unit and contract tests on every other supported Python: VERSIONS=3.15 TESTS=path QUICK=1
 	@for python in $(addprefix .venv/,$(or $(VERSIONS),3.*)); do echo "with $$python:"; \
-		$$python/bin/python $(PYTEST) $(or $(TESTS),$(UNIT_TESTS) $(DRIVER_TESTS)) $(ARGS) || failed=1; \
+		$$python/bin/python $(PYTEST) $(or $(TESTS),$(UNIT_TESTS) $(DRIVER_TESTS)) $(SKIP_SLOW) $(ARGS) || failed=1; \
 	done; [ -z "$$failed" ]
 
 conda: conda-setup  ## the demo, the README's examples and the unit tests on a portable Python from conda-forge: CONDA_PYTHON=3.11.9
 	@$(CONDA)/bin/python -m politics demo
 	@$(CONDA)/bin/python $(PYTEST) $(or $(TESTS),$(UNIT_TESTS) $(addprefix tests/integration/, \
-		examples/test_readme.py platforms/test_portable_python.py)) $(ARGS)
+		examples/test_readme.py platforms/test_portable_python.py)) $(SKIP_SLOW) $(ARGS)
 
 # Under Wine each system call is a round trip to one server process, which is very slow on a busy host.
 windows: windows-setup  ## the demo, the README's examples and a mixed cluster on Windows CPython under Wine (Debian, x86-64)
@@ -126,8 +147,8 @@ fuzz: .venv/dev  ## the property-based tests, with twenty times as many random e
 	@$(BIN)/python $(UNSEEDED_PYTEST) $(if $(CI)$(SEED),$(SEEDED)) --timeout 600 --hypothesis-profile thorough \
 		-m hypothesis tests/unit tests/security
 
-chaos: tools .venv/dev $(if $(filter kubernetes,$(STORE)),.venv/kubernetes $(KUBERNETES_BIN))  ## random faults across network namespaces: MINUTES=5 SEED=7 STORE=memcached (or any other store) FAST_FAILOVER=1
-	@KUBERNETES_BIN=$(KUBERNETES_BIN) $(BIN)/python -m tests.hosts.chaos --minutes $(or $(MINUTES),5) --store $(or $(STORE),memcached) $(if $(SEED),--seed $(SEED)) $(if $(FAST_FAILOVER),--fast-failover)
+chaos: tools .venv/dev $(if $(filter kubernetes,$(STORE)),.venv/kubernetes $(KUBERNETES_BIN))  ## random faults across network namespaces: MINUTES=5 SEED=7 STORE=memcached (or any other store) FAST_FAILOVER=1 JOB=isolated
+	@KUBERNETES_BIN=$(KUBERNETES_BIN) $(BIN)/python -m tests.hosts.chaos --minutes $(or $(MINUTES),5) --store $(or $(STORE),memcached) $(if $(SEED),--seed $(SEED)) $(if $(FAST_FAILOVER),--fast-failover) $(if $(JOB),--job $(JOB))
 
 clean:  ## remove the virtual environment, dist/, site/ and caches
 	rm -rf .venv dist site htmlcov .coverage* .mypy_cache .ruff_cache .pytest_cache .hypothesis

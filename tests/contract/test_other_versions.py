@@ -4,21 +4,20 @@ import contextlib
 import inspect
 import sys
 import uuid
-from pathlib import Path
 
 import pytest
 
 from election import look
 from tests.contract.conftest import Stores, released_kinds
 from tests.contract.test_register import TIMES, increment, total
-from tests.released import RELEASED, ROOT, unpack
+from tests.released import RELEASED, ROOT, packages_of
 from tests.support.commands import politics
 from tests.support.processes import running
 
 
 @pytest.mark.parametrize("stores", released_kinds(), indirect=True)
-def test_lease_is_exclusive_and_handed_over_between_releases(stores: Stores, tmp_path: Path) -> None:
-    store, folder = stores.url, unpack(RELEASED[-1], tmp_path / "released")
+def test_lease_is_exclusive_and_handed_over_between_releases(stores: Stores) -> None:
+    store, folder = stores.url, packages_of(RELEASED[-1])
     name, run = f"test {uuid.uuid4().hex}", ("-c", "from politics.cli import main; main()", "lock")
     today, released = (sys.executable, *run), ("env", f"--chdir={folder}", sys.executable, *run)
     more = (name, "--store", store, "--ttl", "600", "--wait", "0", "--")
@@ -49,8 +48,8 @@ increment(open_register(sys.argv[1]), sys.argv[2], {TIMES})
 
 
 @pytest.mark.parametrize("stores", released_kinds(), indirect=True)
-def test_concurrent_releases_lose_no_update(stores: Stores, tmp_path: Path) -> None:
-    folder, name = unpack(RELEASED[-1], tmp_path / "released"), f"test {uuid.uuid4().hex}"
+def test_concurrent_releases_lose_no_update(stores: Stores) -> None:
+    folder, name = packages_of(RELEASED[-1]), f"test {uuid.uuid4().hex}"
     with contextlib.ExitStack() as stack:
         counting = [
             stack.enter_context(running("env", f"--chdir={place}", sys.executable, "-c", COUNT, stores.url, name))

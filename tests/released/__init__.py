@@ -3,10 +3,14 @@
 The released packages are extracted from the Git history.
 """
 
+import atexit
+import functools
 import os
+import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 from io import BytesIO
 from pathlib import Path
 
@@ -26,8 +30,22 @@ def unpack(commit: str, folder: Path, *paths: str) -> Path:
     return folder
 
 
+@functools.cache
+def packages_of(commit: str) -> Path:
+    """Return a directory with a commit's packages. Tests share it, so that they compile it only once."""
+    folder = Path(tempfile.mkdtemp(prefix=f"politics-{commit}-"))
+    owner = os.getpid()
+
+    @atexit.register
+    def remove() -> None:
+        if os.getpid() == owner:  # not in a forked child
+            shutil.rmtree(folder, ignore_errors=True)
+
+    return unpack(commit, folder)
+
+
 def run_released(commit: str, program: str, *words: str, folder: Path) -> bytes:
     """Run source code in `folder` against the packages of a released commit, and return its stdout."""
-    env = os.environ | {"PYTHONPATH": str(unpack(commit, folder / commit))}
+    env = os.environ | {"PYTHONPATH": str(packages_of(commit))}
     command = [sys.executable, "-c", program, *words]
     return subprocess.run(command, cwd=folder, env=env, check=True, stdout=subprocess.PIPE).stdout

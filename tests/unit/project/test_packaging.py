@@ -130,4 +130,4 @@ def test_install_hint_uses_the_absolute_path_of_an_uninstalled_checkout(monkeypa
     "target", ["bench-tiny", "check", "conda", "docs", "kubernetes", "minimum", "pythons", "release", "test", "windows"]
 )
 def test_ci_runs_the_make_target(target: str) -> None:
-    assert re.search(rf"^ *(start \S+ )?make {target}\b", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    assert re.search(rf"^ *(start \S+ )?(isolated )?make {target}\b", (ROOT / ".ci/run").read_text(), re.MULTILINE)

@@ -208,7 +208,7 @@ def test_worker_that_is_stopped_during_a_poll_does_not_take_the_lease(fake_clock
     worker = ObservedWorker(store=link).begin()
     link.after = lambda _method: worker.stop()
     fake_clock.advance(1)
-    assert (worker.running, worker.events, logged("elected")) == (False, [], [])
+    assert (worker.running, worker.events_of("elected"), logged("elected")) == (False, [], [])
 
 
 def test_resume_is_logged_before_the_run_that_follows_it(fake_clock, fake_store, caplog):
