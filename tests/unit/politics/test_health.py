@@ -9,6 +9,7 @@ import pytest
 from election import ElectionError, StoreUnavailable
 from election.clock import wall_ms
 from politics import Group, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
+from politics.cli.status_view import render_status
 from politics.health.local import local_report
 from politics.leading.leader_loop import LeaderLoop
 from politics.ops.overview.groups import GroupPoller
@@ -152,6 +153,7 @@ class World:
             found["Group.status"] = {"store"}
         reports = [local_report(worker, lease) for worker in self.alive for lease in LEASES.get(self.kind, [NAME])]
         if reports:
+            assert {report.member_of for report in reports} == {NAME}
             found["metrics"] = {problem.reason for report in reports for problem in report.problems}
         return found
 
@@ -287,3 +289,44 @@ def test_group_status_covers_all_jobs_of_a_scheduler(rehearsal):
     assert (status.running, status.paused, [each.about for each in status.problems]) == (True, False, ["shop/close"])
     group.pause()
     assert (group.status().paused, group.status().next_run) == (True, None)
+
+
+def test_status_says_who_took_over_after_a_crash_but_not_after_a_handover(rehearsal, kind):
+    world = World(rehearsal, kind)
+    world.stop(*world.alive)
+    world.job.behaviour = "hangs"  # a scheduler holds a lease only during a run
+    world.start(rehearsal.store)
+    rehearsal.clock.advance(2 * PERIOD_SECONDS)
+    assert "took over" not in render_status(world.poll()).plain
+    world.crash(*world.alive)
+    world.job.behaviour = "works"
+    world.start(rehearsal.store)
+    rehearsal.clock.advance(SETTLE_SECONDS)  # several routine elections later
+    assert "took over from" in render_status(world.poll()).plain
+    world.job.unblocked.set()
+
+
+@pytest.mark.parametrize(("kind", "lines"), [("interval", 1), ("schedule", 1), ("scheduler", 2)])
+def test_pause_and_resume_are_logged_once(rehearsal, caplog, kind, lines):
+    """An idle scheduler has no leader, so each of its two processes logs them."""
+    World(rehearsal, kind)
+    caplog.set_level("INFO", "politics")
+    for command, keyword in ((Group(NAME).pause, "politics resume"), (Group(NAME).resume, "resumed")):
+        command()
+        rehearsal.clock.advance(3 * PERIOD_SECONDS)
+        assert caplog.text.count(keyword) == lines
+
+
+@pytest.mark.parametrize("setting", [{"deadline": 5}, {"catch_up": "skip"}])
+def test_tick_that_came_too_late_is_a_warning_until_the_next_success(rehearsal, setting):
+    worker = TokenWorker(group=NAME, schedule="*/5 * * * *", lease_ttl=LEASE_SECONDS, **setting)
+    worker.start(lambda: None)
+    rehearsal.clock.advance(PERIOD_SECONDS)
+    due = Group(NAME).status().next_run
+    worker.stop()
+    rehearsal.clock.advance((due - rehearsal.clock.date).total_seconds() + PERIOD_SECONDS)
+    worker.start(lambda: None)
+    rehearsal.clock.advance(PERIOD_SECONDS)
+    assert [problem.reason for problem in Group(NAME).status().problems] == ["dropped"]
+    rehearsal.clock.advance(SETTLE_SECONDS)
+    assert Group(NAME).status().ok
