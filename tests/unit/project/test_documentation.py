@@ -127,7 +127,9 @@ def test_monitoring_page_lists_exactly_the_event_kinds() -> None:
 def test_design_page_lists_exactly_the_record_fields() -> None:
     table = (ROOT / "docs/design.md").read_text().partition("## The record")[2].partition("## ")[0]
     named = {name for row in re.findall(r"^\| (`.*?) \|", table, re.M) for name in re.findall(r"`(\w+)`", row)}
-    assert named ^ {"v", *_FIELD_TYPES} == set(), "these are only in the table, or only in election/record.py"
+    assert named ^ {"v", "takeover", *_FIELD_TYPES} == set(), (
+        "these are only in the table, or only in election/record.py"
+    )
 
 
 def test_every_worker_option_is_documented() -> None:
