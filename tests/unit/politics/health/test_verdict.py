@@ -124,7 +124,7 @@ def judge(case):
         (OPEN | age(100) | late(60) | ALIVE | PAUSED, "paused"),
         (OPEN | age(3) | TOKEN_WORKER, "leaderless"),
         (OPEN | age(3) | TOKEN_WORKER | PAUSED, "leaderless paused"),
-        (OPEN | age(3) | TOKEN_WORKER | ALIVE, ""),
+        (OPEN | age(3600) | TOKEN_WORKER | ALIVE, ""),
         # Members that cannot lead.
         (CUT_OFF, "impaired"),
         (CUT_OFF | OPEN | ANOTHER_CAN_LEAD, "impaired"),
@@ -236,3 +236,8 @@ def test_levels_and_their_order():
     assert worst_level(reversed(problems)) is Severity.CRITICAL
     assert worst_level(problems[-1:]) is Severity.WARNING
     assert worst_level([]) == 0
+
+
+def test_wait_for_a_lease_is_not_mentioned_while_its_length_is_unknown():
+    (problem,) = judge(MISSING | ALIVE)
+    assert "wait" not in problem.text

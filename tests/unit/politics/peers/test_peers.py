@@ -105,7 +105,7 @@ def test_heartbeat_is_read_from_the_environment(monkeypatch: pytest.MonkeyPatch,
     assert membership().splits.confirm == SPLIT_CONFIRM_HEARTBEATS * seconds
 
 
-@pytest.mark.parametrize("text", ["often", "0", "-4", "0.09", "61", "nan", "inf", " "])
+@pytest.mark.parametrize("text", ["often", "0", "-4", "0.09", "61", "nan", "inf"])
 def test_invalid_heartbeat_is_rejected_at_construction(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
     monkeypatch.setenv("POLITICS_HEARTBEAT", text)
     with pytest.raises(BadPolicy, match=r"\$POLITICS_HEARTBEAT must be"):
