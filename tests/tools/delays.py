@@ -15,7 +15,7 @@ from politics.testing.turns import TurnThread
 PROBABILITY = 0.2
 MAX_DELAY_SECONDS = 0.02
 HANDOVERS = {
-    threading.Thread: ("start", "run"),
+    threading.Thread: ("start",),  # the new thread is delayed too, because it sets an event before it runs
     threading.Event: ("set", "wait"),
     queue.Queue: ("put", "get"),
     Future: ("set_result", "set_exception", "result"),

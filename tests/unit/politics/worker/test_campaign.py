@@ -10,6 +10,7 @@ from unittest.mock import Mock, create_autospec
 import pytest
 
 from election import Candidate, Event, ask_to_resign, look
+from election.cell import LeaseCell
 from election.events import EventKind
 from election.record import State
 from election.testing import Fault
@@ -399,6 +400,33 @@ def test_preferred_leader_whose_hook_starts_to_fail_makes_way(fake_clock):
     preferred.on_elected = fail
     fake_clock.advance(10)
     assert (preferred.iterations[-1], plain.iterations[-1:]) == (4, [5])
+
+
+def test_preferred_worker_returns_once_it_has_served_its_penalty(fake_clock):
+    preferred = ObservedWorker(leader_priority=1, lease_ttl=4).begin(lambda term: term.iteration == 1 and fail(term))
+    announce(preferred, ["standby"])
+    ObservedWorker(lease_ttl=4, sticky=True).begin()
+    fake_clock.advance(55)
+    assert preferred.iterations == [1, 5, 6]  # two successes elsewhere, after the one that its first poll finds
+
+
+def test_preferred_worker_takes_a_free_lease_without_a_bid(fake_clock, fake_store):
+    worker = ObservedWorker(leader_priority=1, sticky=True, lease_ttl=2).begin()
+    fake_clock.advance(5)
+    other = Candidate(fake_store.link(), GROUP)
+    fake_store.cut(worker)
+    other.campaign(10).resign()
+    fake_store.heal()
+    fake_clock.advance(5)
+    assert worker.is_leader
+    assert BID not in look(fake_store.link(), GROUP).orders
+
+
+def test_worker_does_not_wait_out_a_vacancy_in_a_store_that_has_lost_nothing(fake_clock, fake_store):
+    LeaseCell(fake_store.link(), GROUP).post_vacancy(0, ttl=10.0, note={}, before=None)
+    worker = ObservedWorker().begin()
+    fake_clock.advance(1)
+    assert worker.is_leader
 
 
 # A job that fails.

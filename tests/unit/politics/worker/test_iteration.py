@@ -184,6 +184,17 @@ def test_job_does_not_start_if_the_failure_of_its_hook_cannot_be_recorded(fake_c
     assert worker.run_events == []
 
 
+def test_run_that_never_started_is_not_done(fake_clock, fake_store):
+    """Otherwise it would end the worker's streak of failures."""
+    lease = Candidate(fake_store.link(), GROUP).attempt()
+    lease.resign()
+    assignment = Assignment(1, "iteration 1")
+    agenda = Mock()
+    agenda.retry.return_value = assignment
+    runner = IterationRunner(Mock(), agenda, fake_clock, retry=False, limit=None, rng=random.random)
+    assert not runner.serve(lease, assignment, hook_error="on_elected raised OSError").done
+
+
 def test_on_elected_that_exits_in_a_shutdown_reports_skips_but_no_failure(fake_clock, note, caplog):
     earlier = ObservedWorker().begin(wait_until_stopped)
     fake_clock.advance(1)
