@@ -14,6 +14,7 @@ from tests.simulation import (
     crashes,
     failing_hosts,
     flushes,
+    isolated_runs,
     isolation,
     priorities,
     proxy,
@@ -46,7 +47,7 @@ from tests.simulation.world import CORRUPTION_FAULTS, STANDARD_FAULTS, World
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT + cancels.CAUGHT
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
-CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT
+CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -78,6 +79,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *crash_marks.SIMULATIONS,
     *witness.SIMULATIONS,
     *flushes.SIMULATIONS,
+    *isolated_runs.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(
