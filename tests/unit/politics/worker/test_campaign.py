@@ -411,15 +411,18 @@ def test_preferred_worker_returns_once_it_has_served_its_penalty(fake_clock):
 
 
 def test_preferred_worker_takes_a_free_lease_without_a_bid(fake_clock, fake_store):
-    worker = ObservedWorker(leader_priority=1, sticky=True, lease_ttl=2).begin()
-    fake_clock.advance(5)
-    other = Candidate(fake_store.link(), GROUP)
-    fake_store.cut(worker)
-    other.campaign(10).resign()
-    fake_store.heal()
-    fake_clock.advance(5)
-    assert worker.is_leader
-    assert BID not in look(fake_store.link(), GROUP).orders
+    other = Candidate(fake_store.link(), GROUP).attempt()
+    link = fake_store.link()
+    worker = ObservedWorker(store=link, leader_priority=1, sticky=True, lease_ttl=2).begin()
+    fake_clock.advance(1)
+    fake_clock.pause(worker)
+    fake_clock.advance(3)  # it has now been available for long enough to bid
+    other.resign()
+    orders = {}
+    link.after = lambda _method: orders.update(look(fake_store.link(), GROUP).orders)
+    fake_clock.resume()
+    fake_clock.advance(1)
+    assert (worker.is_leader, orders) == (True, {})
 
 
 def test_worker_does_not_wait_out_a_vacancy_in_a_store_that_has_lost_nothing(fake_clock, fake_store):
