@@ -362,7 +362,7 @@ class LeaseRenewer:
             if late > max(STALL_LOG_SECONDS, ttl * 2 / 3):  # a lease is renewed with that much left
                 message = (
                     "this process stalled for %.1f s, long enough to lose a lease: it was suspended or starved of CPU "
-                    "time. If a job of a TokenWorker or Scheduler holds the GIL for that long, set isolate_runs=True"
+                    "time. If a job in a thread holds the GIL, give its TokenWorker or Scheduler isolate_runs=True"
                 )
                 log.warning(message, late)
             elif late > STALL_LOG_SECONDS:

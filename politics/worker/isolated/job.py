@@ -5,7 +5,7 @@ import logging
 import math
 from collections.abc import Sequence
 
-from election import BadPolicy, LeaseTerm
+from election import BadPolicy, LeadershipLost, LeaseTerm
 from election.clock import uptime
 from election.runtime.loggers import warn_once
 from politics.runtime.error_text import describe
@@ -135,6 +135,6 @@ class IsolatedRun:
         except JobKilled as killed:
             if self._lease.lost.is_set():
                 log.warning("%s: killed %s: %s%s", name, label, self._lease.reason, process.where())
-            else:
-                log.error("%s: %s crashed: %s%s", name, label, killed, process.where())
+                raise LeadershipLost(f"{self._lease.reason}, so {killed}") from None
+            log.error("%s: %s crashed: %s%s", name, label, killed, process.where())
             raise

@@ -50,6 +50,8 @@ def check_cell(job, trouble, mode, request):
         if trouble == "outage":
             server.freeze()
             apps.wait_for("events", "lease_over")
+            if job not in STOPS_WHEN_ASKED and mode != "isolated":
+                apps.wait_for("log", "without its lease")
             server.thaw()
         if trouble == "sigterm":
             app.terminate()
