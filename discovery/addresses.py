@@ -113,7 +113,8 @@ def _snapshot(chosen: Sequence[str] | None, toward: Sequence[str]) -> _Snapshot:
     if uptime() < last.expires:
         return last
     default = [] if chosen else [source_address_for(host) for host in _DEFAULT_ROUTE_PROBES]
-    routed, found = [*(source_address_for(_cached_address(host)) for host in toward), *default], last.found
+    routed = [*(source_address_for(_cached_address(host)) for host in toward), *default]
+    found = last.found
     with contextlib.suppress(OSError, ImportError):  # keep the previous list
         found = [match for text in chosen for match in system.interfaces([text])] if chosen else system.interfaces()
     if (found, routed) != (last.found, last.routed):
@@ -231,7 +232,8 @@ def dial_order(hosts: Sequence[str], source: str, local: Sequence[Interface], ro
         local: our addresses.
         routed: the `hosts` that have a non-default route. Only needed without `source`.
     """
-    bare, ours = source.partition("%")[0], {str(address.ip) for address in local}
+    bare = source.partition("%")[0]
+    ours = {str(address.ip) for address in local}
     if bare in hosts:  # known to be reachable, whereas a matching prefix may be a coincidence
         return [source]
     if bare and bare not in ours and is_ip_address(hosts[0]) and ip_address(hosts[0]).is_loopback:

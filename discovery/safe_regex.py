@@ -51,7 +51,8 @@ class ForeignPattern:
     __slots__ = ("_budget", "_compiled", "flags", "pattern")
 
     def __init__(self, pattern: str | bytes, flags: int) -> None:
-        self.pattern, self.flags = pattern, int(flags) & FLAGS
+        self.pattern = pattern
+        self.flags = int(flags) & FLAGS
         self._compiled: Any = None
         self._budget = BUDGET_SECONDS
 

@@ -49,7 +49,10 @@ class Mark:
 
     def __init__(self, path: str, record: Record, not_before: float, clock: Clock) -> None:
         assert sys.platform != "win32"
-        self._path, self._not_before, self._clock, self._pid = path, not_before, clock, os.getpid()
+        self._path = path
+        self._not_before = not_before
+        self._clock = clock
+        self._pid = os.getpid()
         temporary = f"{path}.{record.holder}"
         self.descriptor = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
         try:
@@ -85,7 +88,8 @@ class CrashMarks:
 
     def __init__(self, register: Register, name: str, ttl: float, clock: Clock) -> None:
         assert sys.platform != "win32"
-        self._ttl, self._clock = ttl, clock
+        self._ttl = ttl
+        self._clock = clock
         # systemd sets the variable for a unit with `RuntimeDirectory=`.
         directory = os.environ.get("RUNTIME_DIRECTORY", "").partition(":")[0] or DEFAULT_DIRECTORY
         digest = hashlib.sha256(ascii((public_urls.get(id(register)), name)).encode()).hexdigest()[:32]

@@ -87,7 +87,9 @@ class StaleFence(ElectionError):
 
     def __init__(self, name: str, fence: int, largest: int) -> None:
         super().__init__(f"{name}: stale fence {fence} rejected, because fence {largest} has already been used")
-        self.name, self.fence, self.largest = name, fence, largest
+        self.name = name
+        self.fence = fence
+        self.largest = largest
 
     def __reduce__(self) -> tuple[type["StaleFence"], tuple[str, int, int]]:
         return StaleFence, (self.name, self.fence, self.largest)

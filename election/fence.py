@@ -69,7 +69,8 @@ class FenceGuard:
             raise BadPolicy(f"table must be a plain SQL name, not {table!r}")
         if paramstyle is not None and paramstyle not in _PLACEHOLDERS:
             raise BadPolicy(f"paramstyle must be one of {', '.join(_PLACEHOLDERS)}, not {paramstyle!r}")
-        self.table, self.paramstyle = table, paramstyle
+        self.table = table
+        self.paramstyle = paramstyle
 
     def prepare(self, connection: Any, *, clock: Clock | None = None) -> None:
         """Create the table and this guard's row if they are missing, and commit. This is idempotent.

@@ -83,7 +83,8 @@ def is_lease_key(key: str) -> bool:
 
 def lease_names(keys: Iterable[bytes], prefix: str = "") -> list[str]:
     """Return the sorted names of the leases under `prefix`, skipping all other keys."""
-    names, start = list[str](), prefixed(prefix, "").encode()
+    names = list[str]()
+    start = prefixed(prefix, "").encode()
     for key in keys:
         with contextlib.suppress(UnicodeDecodeError, BadPolicy):
             if key.startswith(start):
@@ -261,7 +262,8 @@ _EXTRA_METHODS = (
 
 def with_default_methods(register: Register, *, stacklevel: int = 3) -> FullRegister:
     """Add any missing default methods to the class of `register`, warning if it should subclass `Register`."""
-    cls, inherited = type(register), ("version", "versions", "swap_many", "generation", "watch")
+    cls = type(register)
+    inherited = ("version", "versions", "swap_many", "generation", "watch")
     if not all(hasattr(register, name) for name in inherited):
         warnings.warn(f"{cls.__name__} must subclass election.Register", DeprecationWarning, stacklevel=stacklevel)
     for name in (*inherited, *_EXTRA_METHODS):

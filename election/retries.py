@@ -125,9 +125,15 @@ class OutageTracker:
         """Whether the store has ever responded."""
         self.failures = 0
         """The number of consecutive failures; 0 while the store is up."""
-        self._log, self._name, self._store, self._throttle = log, name, store, LogThrottle(log, clock)
-        self._first, self._longest, self._rng = first, longest, rng
-        self._on_event, self._leases = on_event, leases
+        self._log = log
+        self._name = name
+        self._store = store
+        self._throttle = LogThrottle(log, clock)
+        self._first = first
+        self._longest = longest
+        self._rng = rng
+        self._on_event = on_event
+        self._leases = leases
 
     def record_failure(self, error: StoreUnavailable) -> float:
         """Record a failed request, and return the seconds to wait before the next one.

@@ -69,8 +69,11 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
-    ANSWERED, LIFETIME, MAX_SIZE = QUERY_TIMEOUT_SECONDS, EXPIRY_SECONDS, MAX_PROPERTIES_BYTES
-    PERIOD, PERIODS = HEARTBEAT_SECONDS, EXPIRY_HEARTBEATS
+    ANSWERED = QUERY_TIMEOUT_SECONDS
+    LIFETIME = EXPIRY_SECONDS
+    MAX_SIZE = MAX_PROPERTIES_BYTES
+    PERIOD = HEARTBEAT_SECONDS
+    PERIODS = EXPIRY_HEARTBEATS
 else:
     __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])
 
@@ -141,7 +144,8 @@ class Beacon:
 
         Does nothing in a forked child, because the beacon's thread runs in the parent.
         """
-        engine, self._engine = self._engine, None
+        engine = self._engine
+        self._engine = None
         if engine is not None and not self._forked():
             engine.close()
 
@@ -212,7 +216,8 @@ class Beacon:
         if not all(map(is_ip_address, addresses)):
             raise BadAnnouncement(f"addresses must be a list of IP addresses, not {addresses!r}")
         unscoped = tuple(address.partition("%")[0] for address in addresses)
-        packed, host = pack(properties or {}), hostname and local_hostname(hostname)
+        packed = pack(properties or {})
+        host = hostname and local_hostname(hostname)
         return self._add(LocalAnnouncement(new_name("dnssd"), name, port, packed, qualified, unscoped, host))
 
     def browse(

@@ -55,7 +55,8 @@ class SightingCache:
     """
 
     def __init__(self, period: float, on_query: Callable[[], object]) -> None:
-        self.period, self._on_query = period, on_query
+        self.period = period
+        self._on_query = on_query
         self.watchers: dict[object, tuple[str, Callback]] = {}
         self.known: dict[str, CachedAnnouncement] = {}
         self._by_text: dict[bytes, CachedAnnouncement] = {}  # the same entries, to recognize heartbeats

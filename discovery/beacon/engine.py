@@ -86,7 +86,8 @@ class Engine:
     """A beacon's state and timers. Everything except `open` and `close` runs on its event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, period: float) -> None:
-        self.loop, self.period = loop, period
+        self.loop = loop
+        self.period = period
         self.network: MdnsNetwork
         self.pace = period  # the current heartbeat interval
         self.cache = SightingCache(period, self.schedule_reply)
@@ -235,7 +236,8 @@ class Engine:
 
     def reply(self) -> None:
         """Repeat all announcements if a query has arrived since the last reply."""
-        self.reply_scheduled, self.query_pending = self.query_pending, False
+        self.reply_scheduled = self.query_pending
+        self.query_pending = False
         if self.reply_scheduled:
             self.repeat()
             self.loop.call_later(reply_cooldown_seconds(len(self.cache.known)), self.reply)

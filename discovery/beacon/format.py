@@ -31,7 +31,10 @@ SIGNAL_TYPE = f"_to{SERVICE_TYPE}"
 
 Change = Literal["added", "changed", "removed"]
 _NAME = re.compile(rb"_id=(([a-z]{0,40})-[0-9a-f]{16})")
-_ID, _ADDRESSES, _PERIOD, _REVISION = "_id", "_at", "_every", "_rev"
+_ID = "_id"
+_ADDRESSES = "_at"
+_PERIOD = "_every"
+_REVISION = "_rev"
 _ADDRESSES6 = "_at6"
 """IPv6 addresses have a separate key, because older beacons ignore an announcement that has one under `_at`."""
 _GONE = b"\x04gone"
@@ -120,7 +123,8 @@ def goodbye(name: str) -> bytes:
 
 def with_period(text: bytes, period: float) -> bytes:
     """Return the same TXT data with a different period in its header."""
-    start, key = 0, f"{_PERIOD}=".encode()
+    start = 0
+    key = f"{_PERIOD}=".encode()
     while start < len(text):
         end = start + 1 + text[start]
         if text[start + 1 : end].startswith(key):
@@ -142,8 +146,10 @@ def parse(text: bytes) -> Sighting | None:
         return None
     found: dict[str, str] = {}
     while text:
-        size, text = text[0], text[1:]
-        pair, text = text[:size], text[size:]
+        size = text[0]
+        text = text[1:]
+        pair = text[:size]
+        text = text[size:]
         try:
             key, equals, value = pair.decode().partition("=")
         except UnicodeDecodeError:

@@ -49,7 +49,8 @@ def running_loop() -> Iterator[BeaconLoop]:
     with contextlib.ExitStack() as spares:  # a loop needs three descriptors; without them it prints an error later
         for _ in range(3):
             spares.enter_context(socket.socket())
-    loop, started = BeaconLoop(), Future[None]()
+    loop = BeaconLoop()
+    started = Future[None]()
 
     def run() -> None:
         with contextlib.closing(loop):

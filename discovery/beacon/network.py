@@ -50,7 +50,8 @@ class MdnsNetwork:
         on_conflict: Callable[[str], object] = lambda key: None,
     ) -> None:
         self._chosen = chosen
-        self._on_text, self._on_conflict = on_text, on_conflict
+        self._on_text = on_text
+        self._on_conflict = on_conflict
         self.responders: dict[MdnsLink, Responder] = {}
         self.addresses: list[str] = []  # of all interfaces, for the TXT record
         self._link_addresses: dict[MdnsLink, tuple[str, ...]] = {}  # of each interface, for the A and AAAA records

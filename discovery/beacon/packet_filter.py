@@ -47,12 +47,17 @@ class FilteredTransport(asyncio.DatagramTransport):
         on_error: Callable[[OSError], object],
     ) -> None:
         super().__init__({"socket": sock})
-        self._sock, self._protocol, self._link = sock, protocol, link
-        self._on_packet, self._on_error = on_packet, on_error
+        self._sock = sock
+        self._protocol = protocol
+        self._link = link
+        self._on_packet = on_packet
+        self._on_error = on_error
         self._loop = asyncio.get_running_loop()
         self._reading = False
-        self._window_ends, self._unicast_budget = 0.0, 0
-        group, index = socket.inet_pton(sock.family, GROUPS[link.version]), struct.pack("@i", link.number)
+        self._window_ends = 0.0
+        self._unicast_budget = 0
+        group = socket.inet_pton(sock.family, GROUPS[link.version])
+        index = struct.pack("@i", link.number)
         # The first and last field of the in_pktinfo or in6_pktinfo of a multicast packet on this interface.
         self._pktinfo = (index, group) if link.version == 4 else (group, index)
 
@@ -89,7 +94,8 @@ class FilteredTransport(asyncio.DatagramTransport):
 
     def _can_unicast(self) -> bool:
         if (now := self._loop.time()) >= self._window_ends:
-            self._window_ends, self._unicast_budget = now + 1, UNICAST_PACKETS_PER_SECOND
+            self._window_ends = now + 1
+            self._unicast_budget = UNICAST_PACKETS_PER_SECOND
         return self._unicast_budget > 0
 
     def _read(self) -> None:

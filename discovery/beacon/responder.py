@@ -58,7 +58,9 @@ class Responder(RecordUpdateListener):
         on_error: Callable[[MdnsLink, OSError], object],
     ) -> None:
         self.link = link
-        self._on_text, self._on_conflict, self._on_error = on_text, on_conflict, on_error
+        self._on_text = on_text
+        self._on_conflict = on_conflict
+        self._on_error = on_error
         self._transports: list[FilteredTransport] = []
         self._services: dict[str, tuple[ServiceRecords, ServiceInfo]] = {}
         self._broadcasts: dict[str, asyncio.Task[None]] = {}
@@ -186,12 +188,14 @@ class Responder(RecordUpdateListener):
 
     def _send(self, records: Iterable[DNSRecord]) -> None:
         """Multicast records in packets of at most `PACKET_BYTES`. A larger record gets its own packet."""
-        out, size = DNSOutgoing(_AUTHORITATIVE_RESPONSE), 0
+        out = DNSOutgoing(_AUTHORITATIVE_RESPONSE)
+        size = 0
         for record in records:
             estimate = len(record.name.encode()) + (len(record.text) if isinstance(record, DNSText) else 0) + 40
             if size and size + estimate > PACKET_BYTES:
                 self._zeroconf.async_send(out)
-                out, size = DNSOutgoing(_AUTHORITATIVE_RESPONSE), 0
+                out = DNSOutgoing(_AUTHORITATIVE_RESPONSE)
+                size = 0
             out.add_answer_at_time(record, 0)
             size += estimate
         if size:

@@ -16,14 +16,16 @@ EXPIRY_HEARTBEATS = 3
 Rings and boards use the same rule, and the docs quote the number."""
 EXPIRY_SECONDS = EXPIRY_HEARTBEATS * HEARTBEAT_SECONDS
 """Expiry time at the default period. Detection can take up to a second longer."""
-MIN_HEARTBEAT_SECONDS, MAX_HEARTBEAT_SECONDS = 0.1, 60.0
+MIN_HEARTBEAT_SECONDS = 0.1
+MAX_HEARTBEAT_SECONDS = 60.0
 LARGE_NETWORK_ANNOUNCEMENTS = 40
 """Heartbeats slow down above this many announcements."""
 MAX_GROWTH_FACTOR = 1.5
 """Limits how much the period grows per heartbeat, so that an announcement survives a lost heartbeat meanwhile."""
 HYSTERESIS_FACTOR = 1.25
 """The period stays unchanged within this factor of the ideal, because every receiver has to parse a change."""
-REPLY_SECONDS_PER_ANNOUNCEMENT, MAX_REPLY_WINDOW_SECONDS = 0.0005, 0.5
+REPLY_SECONDS_PER_ANNOUNCEMENT = 0.0005
+MAX_REPLY_WINDOW_SECONDS = 0.5
 MAX_REPLY_COOLDOWN_SECONDS = 0.3
 """Must stay below the 0.4 s for which a registry listens before it claims a name."""
 QUERY_TIMEOUT_SECONDS = 0.9

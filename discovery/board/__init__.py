@@ -110,7 +110,8 @@ class Board:
     def __init__(self, key: _Key, period: float) -> None:
         self.trouble = ""
         """The last store error, or an empty string while the store is reachable."""
-        self._key, self._period = key, period
+        self._key = key
+        self._period = period
         self._participants: tuple[BoardParticipant, ...] = ()
         self._store: Register | None = None  # borrowed from a participant
         self._stores_to_close: list[Register] = []
@@ -124,7 +125,9 @@ class Board:
         self._warned = False  # whether the current outage has been logged
         self._hints: Hints | None = None
         self._waiting: deque[threading.Event] = deque()  # set when the next poll completes
-        self._lock, self._ended, self._wake = threading.Lock(), threading.Event(), threading.Event()
+        self._lock = threading.Lock()
+        self._ended = threading.Event()
+        self._wake = threading.Event()
         self._thread = threading.Thread(target=self._run, name="board", daemon=True)
 
     def add(self, voice: BoardParticipant) -> bool:
@@ -260,7 +263,8 @@ class Board:
         store = participants[0].store if participants else self._store
         assert store
         if store is not self._store:
-            self._store, self._hints = store, None
+            self._store = store
+            self._hints = None
         for unused in [unused for unused in self._stores_to_close if unused is not store]:
             self._stores_to_close.remove(unused)
             unused.close()  # our last poll may have reopened it after its owner closed it
@@ -270,8 +274,11 @@ class Board:
         """Read changes, write our announcements, and send a heartbeat and check pulses if that is due."""
         if self._ended.is_set():
             return
-        writer, reader, store = self._writer, self._reader, self._register()
-        waiting, due = len(self._waiting), uptime() >= self._due
+        writer = self._writer
+        reader = self._reader
+        store = self._register()
+        waiting = len(self._waiting)
+        due = uptime() >= self._due
         if (eager := self._is_eager()) and self._hints is None:
             self._hints = store.watch(ROSTER, self._wake.set)
         watched = reader.watched() if due else {}
@@ -294,7 +301,8 @@ class Board:
             self._deliver()
         if self._warned:
             log.info("the store is reachable again")
-        self.trouble, self._warned = "", False
+        self.trouble = ""
+        self._warned = False
         for _ in range(waiting):
             self._waiting.popleft().set()
 

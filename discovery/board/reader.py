@@ -48,7 +48,8 @@ class BoardReader:
         self.roster, self.version = Roster("", {}), None  # as last read
         self.complete = False
         """Whether all sheets of this roster have been read, not just the neighbours'."""
-        self._writer, self._period = writer, writer.sheet.period
+        self._writer = writer
+        self._period = writer.sheet.period
 
     @property
     def pace(self) -> float:
@@ -65,14 +66,16 @@ class BoardReader:
 
     def read(self, store: FullRegister, *, everything: bool) -> None:
         """Read the roster and the changed sheets, of either all processes or just the neighbours."""
-        cell, writer = store.read(ROSTER), self._writer
+        cell = store.read(ROSTER)
+        writer = self._writer
         roster = read_roster(cell.data if cell else b"")
         known = {key: process.sheet.revision for key, process in self.known.items()} | {
             writer.id: writer.sheet.revision
         }
         ring = self._ring_order(roster.revisions)[: None if everything else MONITORED_NEIGHBOURS]
         changed = [key for key in ring if known.get(key) != roster.revisions[key]]
-        sheets, pulses = store.read_many([*map(sheet_key, changed)]), store.read_many([*map(pulse_key, changed)])
+        sheets = store.read_many([*map(sheet_key, changed)])
+        pulses = store.read_many([*map(pulse_key, changed)])
         for key, sheet, pulse in zip(changed, sheets, pulses, strict=True):
             self._record(key, sheet, pulse)
         for key, process in list(self.known.items()):
@@ -85,7 +88,8 @@ class BoardReader:
     def watched(self) -> dict[str, RemoteProcess]:
         """Return the processes whose pulses to check now: the neighbours, and any that may be dead."""
         ring = {key: self.known[key] for key in self._ring_order(self.known)}
-        neighbours, stale_before = dict([*ring.items()][:MONITORED_NEIGHBOURS]), uptime() - 2 * self.pace
+        neighbours = dict([*ring.items()][:MONITORED_NEIGHBOURS])
+        stale_before = uptime() - 2 * self.pace
         if any(process.watched and process.since < stale_before for process in neighbours.values()):
             return ring
         return neighbours | {
@@ -102,12 +106,16 @@ class BoardReader:
             pulses: the versions of their pulse keys.
             last_failure: when a store request last failed.
         """
-        now, dead = uptime(), dict[str, RemoteProcess]()
+        now = uptime()
+        dead = dict[str, RemoteProcess]()
         for (key, process), pulse in zip(watched.items(), pulses, strict=True):
             if not process.watched:
-                process.pulse, process.since = pulse, now
+                process.pulse = pulse
+                process.since = now
             elif pulse not in (None, process.pulse):
-                process.pulse, process.since, process.alive = pulse, now, True
+                process.pulse = pulse
+                process.since = now
+                process.alive = True
             elif now - max(process.since, last_failure) > self.lifetime(process.sheet.period):
                 process.alive, dead[key] = False, process
         for key, process in self.known.items():

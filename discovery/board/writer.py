@@ -34,7 +34,8 @@ class BoardWriter:
     """Maintains this process's keys, and rewrites them if the store loses them. `period` is in seconds."""
 
     def __init__(self, period: float) -> None:
-        self.id, self.sheet = secrets.token_hex(8), Sheet(0, period, {})
+        self.id = secrets.token_hex(8)
+        self.sheet = Sheet(0, period, {})
         self._sheet_version: Any = None  # None if not written
         self._pulse_version: Any = None
         self.may_have_keys = False
@@ -66,7 +67,9 @@ class BoardWriter:
         """Delete this process's keys and roster entry."""
         if self.may_have_keys:
             remove(store, {self.id})
-            self._sheet_version, self._pulse_version, self.may_have_keys = None, None, False
+            self._sheet_version = None
+            self._pulse_version = None
+            self.may_have_keys = False
 
 
 def enroll(store: FullRegister, new: Mapping[str, int], gone: AbstractSet[str] = frozenset()) -> None:

@@ -60,7 +60,8 @@ class Balancer:
         self, wanted: ServiceQuery, tried: Failures, last_resort: Collection[HttpEndpoint]
     ) -> HttpEndpoint | None:
         """Return the next available endpoint, round-robin. Those that are cooling down come after `last_resort`."""
-        wanted, view = self.resolve_app(wanted), self.finder.view
+        wanted = self.resolve_app(wanted)
+        view = self.finder.view
         cooling = {key: owners for key, (until, owners) in self._cooling.items() if until > uptime()}
         untried, reachable = dict[HttpEndpoint, None](), dict[HttpEndpoint, None]()  # ordered sets
         for offer in view.available(wanted):
@@ -74,7 +75,8 @@ class Balancer:
 
     def avoid(self, wanted: ServiceQuery, endpoint: HttpEndpoint, error: Exception) -> frozenset[str]:
         """Start an endpoint's cooldown, and return the registries that announce it."""
-        now, offers = uptime(), self.finder.view.providers((None, wanted.service))
+        now = uptime()
+        offers = self.finder.view.providers((None, wanted.service))
         owners = frozenset(offer.owner_id for offer in offers if http_endpoint(offer.service.url) == endpoint)
         cooling = {key: entry for key, entry in self._cooling.items() if entry[0] > now}
         if endpoint in cooling:
@@ -106,7 +108,8 @@ class Failover:
 
     def __init__(self, balancer: Balancer, url: str, last_resort: Collection[HttpEndpoint] = ()) -> None:
         self.request = ServiceRequest.parse(url)
-        self._balancer, self._last_resort = balancer, last_resort
+        self._balancer = balancer
+        self._last_resort = last_resort
         self._tried: dict[HttpEndpoint, frozenset[str]] = {}
         self._error: Exception | None = None
 
@@ -140,7 +143,8 @@ class Failover:
         return self._balancer.cookies.for_client(header, self.request, provider)
 
     def _not_found_error(self) -> DiscoveryError:
-        finder, base = self._balancer.finder, self.request.base
+        finder = self._balancer.finder
+        base = self.request.base
         wanted = self._balancer.resolve_app(self.request.wanted)
         if finder.view.available(wanted):
             return ServiceNotFound(f'{base} is not an HTTP service. Register it with url="http://HOST:PORT"')

@@ -16,7 +16,8 @@ class CookieTranslator:
     def for_client(self, header: str, request: ServiceRequest, provider: HttpEndpoint) -> str:
         """Return a provider's `Set-Cookie` header as it applies to the request's `distributed://` URL."""
         cookie, *attributes = header.split(";")
-        kept, is_secure = [cookie], False
+        kept = [cookie]
+        is_secure = False
         for attribute in attributes:
             name, value = _split(attribute)
             if name.lower() == "secure":

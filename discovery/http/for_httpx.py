@@ -136,7 +136,8 @@ class _InnerTransports:
     """The caller's inner transport, or else a default one. Only a request reveals which library the client is from."""
 
     def __init__(self, given: object, default_class: str) -> None:
-        self._given, self._default_class = given, default_class
+        self._given = given
+        self._default_class = default_class
         self._by_request_class: dict[type, tuple[ModuleType, Any]] = {}
 
     def select(self, request: object) -> tuple[ModuleType, Any]:
@@ -170,7 +171,8 @@ class _HttpxFailover(Failover):
             super().__init__(balancer, str(original.url), original.extensions.get(_FAILED_AT, ()))
         except BadURL as exc:
             raise library.InvalidURL(str(exc)) from exc
-        self._library, self._original = library, original
+        self._library = library
+        self._original = original
 
     def wait(self) -> HttpEndpoint:
         try:
@@ -179,12 +181,14 @@ class _HttpxFailover(Failover):
             raise self._library.ConnectError(str(exc)) from exc
 
     def request_to(self, provider: HttpEndpoint) -> Any:
-        old, library = self._original, self._library
+        old = self._original
+        library = self._library
         try:
             url = self._url_at(provider)
         except library.InvalidURL as exc:  # the request's part has been parsed before, so the provider's is invalid
             raise library.ConnectError(str(exc)) from exc
-        default_host, headers = old.url.netloc, []
+        default_host = old.url.netloc
+        headers = []
         for name, value in old.headers.raw:
             if name == b"Host" and value == default_host:  # any other value was set by the caller
                 headers.append((name, url.netloc))

@@ -88,7 +88,9 @@ class Adapter(HTTPAdapter):
             return super().send(request, *args, **options)
         options |= dict(zip(("stream", "timeout", "verify", "cert"), args, strict=False))
         options.pop("proxies", None)  # a proxy would hide whether a provider is reachable
-        retries, used, method = self.max_retries, set[HttpEndpoint](), request.method or ""
+        retries = self.max_retries
+        used = set[HttpEndpoint]()
+        method = request.method or ""
         while True:
             try:
                 response = self._send_with_failover(request, used, options)

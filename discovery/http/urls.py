@@ -68,13 +68,15 @@ class ServiceRequest(NamedTuple):
         if not (match := _REQUEST_URL.match(url)):
             raise BadURL(f"Invalid service URL {printable_url(url)!r}. Use {PREFIX}app/Service/path")
         name, pairs, path, query = match.groups("")
-        base, hint = PREFIX + name.removesuffix(FROM_ROOT) + pairs, ""
+        base = PREFIX + name.removesuffix(FROM_ROOT) + pairs
+        hint = ""
         if query and not path and not pairs:  # a lookup URL means the same here as in `Registry.lookup`
             hint = (
                 ". Without a path, the query string or params= is taken for a metadata filter. "
                 f"To send it to the provider, use '{base};'"
             )
-            base, query = f"{base};{query.replace(';', '%3B').replace('/', '%2F').replace('&', ';')}", ""
+            base = f"{base};{query.replace(';', '%3B').replace('/', '%2F').replace('&', ';')}"
+            query = ""
         try:
             return cls(_parse_base(base), base, path, query, name.endswith(FROM_ROOT), hint)
         except BadURL as exc:
@@ -105,7 +107,8 @@ class ServiceRequest(NamedTuple):
         if target is None or target.origin != provider.origin or target.authorization:
             return absolute
         parts = urlsplit(absolute)
-        query, path = parts.query, provider.relative(parts.path or "/")
+        query = parts.query
+        path = provider.relative(parts.path or "/")
         if path is None or (not path and provider.path.endswith("/")):
             name, separator, pairs = self.base.partition(";")
             url = name + FROM_ROOT + separator + pairs + (parts.path or "/")

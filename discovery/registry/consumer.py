@@ -38,7 +38,9 @@ class ServiceConsumer:
     """
 
     def __init__(self, view: ServiceView, finder: Finder, borrowing: Borrowing) -> None:
-        self._view, self._finder, self._borrowing = view, finder, borrowing
+        self._view = view
+        self._finder = finder
+        self._borrowing = borrowing
 
     def start(self) -> Self:
         """Start the transport that fills the view. Idempotent, and implemented by `Registry`."""

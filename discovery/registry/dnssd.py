@@ -22,7 +22,9 @@ class StandardRecords:
     """The DNS-SD records of one service. They are withdrawn while it is unhealthy. Thread-safe."""
 
     def __init__(self, publish: Callable[[], Announcement]) -> None:
-        self._publish, self._lock, self._closed = publish, threading.Lock(), False
+        self._publish = publish
+        self._lock = threading.Lock()
+        self._closed = False
         self._announcement: Announcement | None = None
 
     def set_visible(self, visible: bool) -> None:
@@ -45,7 +47,9 @@ class StandardPublisher:
     """Owns a dedicated beacon, started on first use, so publishing also works for a registry on a store or ring."""
 
     def __init__(self, interfaces: Sequence[str] | None) -> None:
-        self._beacon, self._starting, self._closed = Beacon(interfaces), threading.Lock(), False
+        self._beacon = Beacon(interfaces)
+        self._starting = threading.Lock()
+        self._closed = False
 
     def prepare(self, name: str, url: str, type_: str | None, hostname: bool | str) -> StandardRecords | None:
         """Validate a service and return its unpublished records, or None if it has neither a type nor a host name.

@@ -55,7 +55,10 @@ class Finder:
         interfaces: Sequence[str] | None = None,
         start: Callable[[], object] = lambda: None,
     ) -> None:
-        self.view, self.transport, self.client, self.probe_timeout = view, transport, client, probe_timeout
+        self.view = view
+        self.transport = transport
+        self.client = client
+        self.probe_timeout = probe_timeout
         self._start = start
         self._interfaces = interfaces
         # Pending calls -> (server, abort function). Each dict operation is atomic, so there is no lock.
@@ -72,7 +75,8 @@ class Finder:
             verified: see `ServiceView.put`.
         """
         routed = () if source or len(offer.hosts) < 2 else with_specific_route(offer.hosts)
-        known, seen = self.view.get(offer.name), offer.resolved(source, local_interfaces(self._interfaces), routed)
+        known = self.view.get(offer.name)
+        seen = offer.resolved(source, local_interfaces(self._interfaces), routed)
         if seen is None:
             return  # the provider will soon announce a usable address
         if seen.local_url and not self._is_on_this_host(offer, source):
@@ -267,7 +271,8 @@ class ServiceProxy(Proxy):
 
     def __init__(self, finder: Finder, wanted: Wanted, address: Address) -> None:
         super().__init__(finder.client, address)
-        self._finder, self._wanted = finder, wanted
+        self._finder = finder
+        self._wanted = wanted
 
     def _call(self, method: str, args: Any, kwargs: Any) -> Any:
         return self._finder.call(self, method, args, kwargs)

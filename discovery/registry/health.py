@@ -70,13 +70,16 @@ class HealthMonitor:
         self._timeout = to_seconds(timeout, "check_timeout", positive=True, maximum=MAX_CHECK_SECONDS, error=BadTime)
         check_number(failures, "check_failures", minimum=1, integer=True, error=ValueError)
         self._service, self._probe = service, _make_probe(check, url, self._timeout, authority)
-        self._is_address, self._failure_limit = isinstance(check, str), failures
+        self._is_address = isinstance(check, str)
+        self._failure_limit = failures
         self._health = _Health.UNCHECKED
         self._reason = NOT_CHECKED_YET  # the text to announce
         self._failures = 0
         self._has_passed = False
         self._subscriber: Callable[[str], object] = lambda reason: None
-        self._checked, self._stopped, self._lock = threading.Event(), threading.Event(), threading.Lock()
+        self._checked = threading.Event()
+        self._stopped = threading.Event()
+        self._lock = threading.Lock()
 
     def start(self) -> str:
         """Start checking, and return the result of the first check: why it failed, or an empty string.
@@ -112,7 +115,10 @@ class HealthMonitor:
         A function cannot be interrupted, so while it hangs, a timer records one failure per timeout.
         """
         timed_out = f"the check took longer than {self._timeout:g} s"
-        started, error, finished, overdue = uptime(), None, threading.Event(), threading.Event()
+        started = uptime()
+        error = None
+        finished = threading.Event()
+        overdue = threading.Event()
 
         def record_timeouts() -> None:
             while not finished.wait(self._timeout) and not self._stopped.is_set():

@@ -27,7 +27,8 @@ class HTTPCheck:
     """
 
     def __init__(self, address: SplitResult, timeout: float, authority: str | PathLike[str] | None) -> None:
-        self._address, self._timeout = address, timeout
+        self._address = address
+        self._timeout = timeout
         self._url = _without_credentials(address)._replace(
             path=quote(address.path, safe=string.punctuation), query=quote(address.query, safe=string.punctuation)
         )
@@ -43,7 +44,8 @@ class HTTPCheck:
 
     def __call__(self) -> str:
         """Return why the response is a failure, or an empty string. Raises `OSError` or `HTTPException`."""
-        hops, opener = _Hops(self._address), request.OpenerDirector()
+        hops = _Hops(self._address)
+        opener = request.OpenerDirector()
         for handler in (
             hops,
             _Connector(self._context),
@@ -121,7 +123,8 @@ class _Hops(request.BaseHandler):
         self._address = address
 
     def http_request(self, hop: request.Request) -> request.Request:
-        first, target = self._address, _without_credentials(urlsplit(hop.full_url))
+        first = self._address
+        target = _without_credentials(urlsplit(hop.full_url))
         hop.full_url = target.geturl()
         self.urls.append(target._replace(query="", fragment="").geturl())
         is_upgrade = _origin(first)[1:] == ("http", 80) and _origin(target) == (first.hostname, "https", 443)

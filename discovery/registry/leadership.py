@@ -34,7 +34,8 @@ def check_leadership(term: LeaderTerm | None, hostname: bool | str, url: str | N
 
 def when_lost(term: LeaderTerm, callback: Callable[[], object]) -> Callable[[], None]:
     """Call `callback` on a new thread once `term.lost` is set. Return a function that cancels this."""
-    wake, cancelled = threading.Event(), threading.Event()
+    wake = threading.Event()
+    cancelled = threading.Event()
     unsubscribe = term.lost.subscribe(wake.set)
 
     def watch() -> None:

@@ -68,12 +68,16 @@ class Loan(Generic[T]):
     """
 
     def __init__(self, name: str, ttl: float, opened: Callable[[Wakeup], Grant]) -> None:
-        self.name, self.ttl, self._acquire = name, ttl, opened
+        self.name = name
+        self.ttl = ttl
+        self._acquire = opened
         self.lost = threading.Event()
         self.reason = self.address = ""
         self.provider: Provider | None = None
         self._expires = 0.0
-        self._wakeup, self._returned, self._forked = Wakeup(), threading.Event(), fork_detector()
+        self._wakeup = Wakeup()
+        self._returned = threading.Event()
+        self._forked = fork_detector()
 
     def __repr__(self) -> str:
         left = self.remaining()

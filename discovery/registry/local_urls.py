@@ -56,12 +56,14 @@ def local_url(url: str) -> LocalURL | None:
     """Parse a URL or `host:port`. Return None unless its host is a loopback or wildcard one."""
     authority = _AUTHORITY.match(url)
     assert authority is not None  # every group is optional
-    scheme, places = (authority["scheme"] or "").lower(), authority["places"].split(",")
+    scheme = (authority["scheme"] or "").lower()
+    places = authority["places"].split(",")
     for place in filter(None, map(_PLACE.fullmatch, places)):
         host = place["host"]
         address = _address(host) if scheme or place["port"] or host == "localhost" or "." in host else None
         if address is not None and (address.is_loopback or address.is_unspecified):
-            before, after = url[: authority.start("places")], url[authority.start("places") + len(host) :]
+            before = url[: authority.start("places")]
+            after = url[authority.start("places") + len(host) :]
             port = int(place["port"] or DEFAULT_PORTS.get(scheme, 0))
             fixed = len(places) > 1 or (scheme in _TLS_SCHEMES and address.is_loopback)
             return LocalURL(before, host, after, port, address.is_unspecified, fixed)

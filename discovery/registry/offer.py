@@ -158,7 +158,8 @@ class Offer:
     @property
     def local_url(self) -> LocalURL | None:
         """The registered `url=`, if it has a loopback or wildcard host."""
-        address, lender = remote_address(self.service.url), remote_address(self.lender)
+        address = remote_address(self.service.url)
+        lender = remote_address(self.lender)
         is_served_object = address is not None and lender is not None and address[1:] == lender[1:]
         return None if is_served_object else local_url(self.service.url)
 
@@ -180,7 +181,8 @@ class Offer:
 
     def with_host(self, host: str) -> Offer:
         """Return this offer with the provider's host replaced."""
-        lender, address = remote_address(self.lender), remote_address(self.service.url)
+        lender = remote_address(self.lender)
+        address = remote_address(self.service.url)
         if lender is None or lender.host == host:
             return self
         service = self.service

@@ -76,8 +76,13 @@ class Publisher:
         self._owner = DeviceOwner(server)
         self.loans = self._owner.queue
         self.listen = listen
-        self._view, self._server, self._transport, self._secret = view, server, transport, secret
-        self._closed, self._since, self._heartbeat = closed, 0.0, heartbeat
+        self._view = view
+        self._server = server
+        self._transport = transport
+        self._secret = secret
+        self._closed = closed
+        self._since = 0.0
+        self._heartbeat = heartbeat
         self._contested = ""  # the last announcement that passed the wait for rivals
         self._turn = 0.0  # time of the last claim that skipped the wait
         self._claimed: set[str] = set()  # names that are being registered now
@@ -87,7 +92,8 @@ class Publisher:
         self._reported_rivals: set[_Rival] = set()
         self._expiring: TupleSpace | None = None
         # `_lock` guards adding and removing offers. Lock order: `_lock`, the lock of `loans`, `_announcing`.
-        self._lock, self._announcing = threading.Lock(), threading.Lock()
+        self._lock = threading.Lock()
+        self._announcing = threading.Lock()
 
     def start(self) -> None:
         """Record that the registry has started listening, and start the maintenance thread."""
@@ -257,7 +263,9 @@ class Publisher:
 
     def _publish(self, draft: Offer, target: Any, unhealthy: str | None, *, skip_wait: bool) -> Offer:
         """Serve `target`, complete `draft` with a name and addresses, and announce it."""
-        key, endpoint, history = draft.key, draft.service.url, self._owner.read_history(draft)
+        key = draft.key
+        endpoint = draft.service.url
+        history = self._owner.read_history(draft)
         with self._lock:
             if self._closed.is_set():
                 raise _closed_error(draft.service_url)
@@ -352,7 +360,8 @@ class Publisher:
                 raise DiscoveryError("The registry was closed")
             if self._expiring is None:
                 expiring = TupleSpace()
-                events, name = expiring.notify("delete", (str, str)), "registry expiry"
+                events = expiring.notify("delete", (str, str))
+                name = "registry expiry"
                 threading.Thread(target=self._withdraw_expired, args=(events,), name=name, daemon=True).start()
                 self._expiring = expiring
         self._expiring.write((mine.key, mine.name), expires)  # unlocked: may call a user's renewer

@@ -126,9 +126,12 @@ class Registry(ServiceConsumer):
         heartbeat = total_seconds(heartbeat, "heartbeat period", error=BadTime)
         interfaces = configured_interfaces(interfaces)
 
-        self.refused, self._started, self._interfaces = 0, False, interfaces
+        self.refused = 0
+        self._started = False
+        self._interfaces = interfaces
         self._refusal_log = LogThrottle(log, SystemClock())
-        self._closed, self._lock = threading.Event(), threading.Lock()
+        self._closed = threading.Event()
+        self._lock = threading.Lock()
         self._starting = threading.Lock()  # held while the transport starts, which can be slow
         self._signals: SignalQueue | None = None
 
@@ -330,7 +333,8 @@ class Registry(ServiceConsumer):
         if self._signals is not None:
             self._signals.put(0)
         with self._lock:
-            started, self._started = self._started, False
+            started = self._started
+            self._started = False
         if started:
             self._publisher.close()
             self._transport.close()

@@ -35,8 +35,11 @@ class RingTransport:
     announcement_count = 0  # a ring's response time does not depend on the number of offers
 
     def __init__(self, ring: str, client: Client, on_announcement: AnnouncementHandler, heartbeat: float) -> None:
-        where, self.hosts = f"the ring {ring}", store_hosts(f"ring://{ring}")
-        self._client, self._ended, heartbeat = client, Stop(), checked_period(heartbeat)
+        where = f"the ring {ring}"
+        self.hosts = store_hosts(f"ring://{ring}")
+        self._client = client
+        self._ended = Stop()
+        heartbeat = checked_period(heartbeat)
         self._writer = _Writer(where, self._ended, heartbeat)
         finger = RingFinger([ring], client=client)
         self._listener = _Listener(where, self._ended, heartbeat, finger, on_announcement, self._writer.use_ring)
@@ -81,13 +84,16 @@ class _Writer:
     """
 
     def __init__(self, where: str, ended: threading.Event, heartbeat: float) -> None:
-        self._where, self._ended, self._heartbeat = where, ended, heartbeat
+        self._where = where
+        self._ended = ended
+        self._heartbeat = heartbeat
         self._wanted: dict[str, Properties] = {}
         self._written: dict[str, tuple[Properties, RemoteEntry]] = {}  # writer thread only
         self._ring: RemoteSpace | None = None
         self._renewed: RemoteSpace | None = None  # the ring of the last renewal
         self._due = 0.0  # when the next renewal is due
-        self._lock, self._wake = threading.Lock(), threading.Event()
+        self._lock = threading.Lock()
+        self._wake = threading.Event()
         self._thread = threading.Thread(target=self._run, name="registry writer", daemon=True)
 
     def start(self) -> None:
@@ -175,9 +181,13 @@ class _Listener:
         on_announcement: AnnouncementHandler,
         on_ring: Callable[[RemoteSpace | None], object],
     ) -> None:
-        self.where, self._ended, self._heartbeat = where, ended, heartbeat
+        self.where = where
+        self._ended = ended
+        self._heartbeat = heartbeat
         self.lost = False  # whether an outage has been logged and is ongoing
-        self._finger, self._on_announcement, self._on_ring = finger, on_announcement, on_ring
+        self._finger = finger
+        self._on_announcement = on_announcement
+        self._on_ring = on_ring
         self._known: dict[str, Properties] = {}
         self._unconfirmed: dict[str, float] = {}  # expiry of each offer not seen since the reconnect
         self._suspects: dict[str, float] = {}  # when to recheck each evicted offer

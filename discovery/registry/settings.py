@@ -48,7 +48,9 @@ def check_endpoint(url: str, service: str) -> None:
     setting = f"url= of {service}"
     parts = _URL.fullmatch(url.strip())
     assert parts is not None  # every group is optional
-    scheme, authority, rest = parts["scheme"], parts["authority"], parts["rest"]
+    scheme = parts["scheme"]
+    authority = parts["authority"]
+    rest = parts["rest"]
     if not url.strip():
         raise BadURL(f"{setting} is empty. Check for an unset environment variable")
     reject_unexpanded(authority, setting)

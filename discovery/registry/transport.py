@@ -83,7 +83,8 @@ class MulticastTransport:
         self, interfaces: Sequence[str] | None, on_announcement: AnnouncementHandler, heartbeat: float
     ) -> None:
         self._network = "the local network" if interfaces is None else f"the network of {', '.join(interfaces)}"
-        self._beacon, self._on_announcement = Beacon(interfaces, period=heartbeat), on_announcement
+        self._beacon = Beacon(interfaces, period=heartbeat)
+        self._on_announcement = on_announcement
         self._announced: dict[str, Announcement] = {}
 
     def start(self) -> None:

@@ -192,7 +192,8 @@ class ServiceView:
         Raises:
             RequestCanceled: the view was closed, or the task that awaits this thread was canceled.
         """
-        wakeup, deadline = Wakeup(), uptime() + seconds
+        wakeup = Wakeup()
+        deadline = uptime() + seconds
         on_cancel(wakeup.cancel)
         with self.notifying(wakeup):
             while True:
@@ -217,7 +218,8 @@ class ServiceView:
 
     def replacement(self, wanted: Wanted, url: str) -> Service | None:
         """Return an available provider if the one at `url` is unhealthy or a former leader, otherwise None."""
-        known, available = self.providers(wanted), self.available(wanted)
+        known = self.providers(wanted)
+        available = self.available(wanted)
         if len(available) in (0, len(known)):
             return None
         if any(offer.service.url == url and not offer.on_loan and offer not in available for offer in known):
@@ -394,7 +396,8 @@ class ServiceView:
 
 def _similar_names(requested: str, names: Iterable[str]) -> list[str]:
     """Return up to three similar names, in time linear in the number of names."""
-    requested, folded = requested.casefold(), {name: name.casefold() for name in sorted(names)}
+    requested = requested.casefold()
+    folded = {name: name.casefold() for name in sorted(names)}
     pairs = {requested[i : i + 2] for i in range(len(requested) - 1)}
     nearest = heapq.nlargest(
         MAX_SUGGESTION_CANDIDATES, folded, key=lambda name: sum(pair in folded[name] for pair in pairs)

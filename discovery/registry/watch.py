@@ -45,7 +45,8 @@ class OfferWatch(BoundedStream[E]):
 
     def __init__(self, template: Fields, drop: Callable[[Any], object]) -> None:
         super().__init__(MAX_QUEUED_CHANGES)
-        self._template, self._drop = Template(template), drop
+        self._template = Template(template)
+        self._drop = drop
 
     def close(self) -> None:
         """Close the watch. Queued changes can still be read, after which `get` raises `RequestCanceled`."""

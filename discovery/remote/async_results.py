@@ -57,7 +57,8 @@ class _Task:
     """A coroutine submitted to an event loop from another thread."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
-        self._loop, self._future = loop, asyncio.run_coroutine_threadsafe(_capture_exit(coroutine), loop)
+        self._loop = loop
+        self._future = asyncio.run_coroutine_threadsafe(_capture_exit(coroutine), loop)
 
     def cancel(self) -> None:
         self._future.cancel()
@@ -93,7 +94,8 @@ class _GeneratorStream(Stream):
     """
 
     def __init__(self, generator: Generator[Any]) -> None:
-        self._generator, self._thread = generator, threading.get_ident()
+        self._generator = generator
+        self._thread = threading.get_ident()
 
     def next_batch(self) -> list[Any] | None:
         value = next(self._generator, _END)
@@ -109,7 +111,9 @@ class _AsyncGeneratorStream(Stream):
     """Streams an async generator, and cancels it if the client disconnects."""
 
     def __init__(self, generator: AsyncGenerator[Any], submit: Callable[[Coroutine[Any, Any, Any]], _Task]) -> None:
-        self._generator, self._submit, self._thread = generator, submit, threading.get_ident()
+        self._generator = generator
+        self._submit = submit
+        self._thread = threading.get_ident()
         self._next: _Task | None = None
         self._cancelled = False
 

@@ -68,7 +68,9 @@ class Client:
         lost: Callable[[Address], object] = lambda address: None,
     ) -> None:
         context = tls.for_client() if tls else None
-        self.timeout, self._server, self._on_lost = total_seconds(timeout, "timeout", error=BadTime), server, lost
+        self.timeout = total_seconds(timeout, "timeout", error=BadTime)
+        self._server = server
+        self._on_lost = lost
         self._pool = ConnectionPool(
             context=context,
             connect_timeout=total_seconds(connect_timeout, "connect_timeout", error=BadTime),
@@ -218,7 +220,8 @@ class Call:
         *,
         within: Duration | None = None,
     ) -> None:
-        self._client, self._address = client, address
+        self._client = client
+        self._address = address
         self._within = total_seconds(within, "within", error=BadTime) if within else client.timeout
         self.held = self._cancelled = self._sent = self._done = False
         self._value: Any = None
@@ -246,7 +249,8 @@ class Call:
         except BaseException as exc:  # noqa: BLE001 - re-raised
             self._fail(exc)
         if kind is Kind.HOLD:
-            self.held, self._value = True, result
+            self.held = True
+            self._value = result
             return result
         return self._finish(kind, result)
 
@@ -281,7 +285,8 @@ class Call:
 
     def _finish(self, kind: Kind, result: Any) -> Any:
         with self._lock:
-            self._done, self.held = True, False
+            self._done = True
+            self.held = False
         self._client._pool.release(self._address, self._connection)
         if kind is Kind.ERROR:
             result = _as_exception(result)
@@ -313,7 +318,9 @@ class RemoteStream:
     """
 
     def __init__(self, client: Client, address: Address, connection: MessageSocket) -> None:
-        self._client, self._address, self._connection = client, address, connection
+        self._client = client
+        self._address = address
+        self._connection = connection
         self._requested = self._closed = False
         self._buffer = list[Any]()  # unread values of the current batch, in reverse order
 

@@ -51,8 +51,13 @@ class ConnectionHandler:
         watching: Callable[[MessageSocket, Callable[[], None]], AbstractContextManager[None]],
         warn: Callable[..., None],
     ) -> None:
-        self._connection, self._peer, self._warn = connection, peer, warn
-        self._table, self._codec, self._runner, self._watching = table, codec, runner, watching
+        self._connection = connection
+        self._peer = peer
+        self._warn = warn
+        self._table = table
+        self._codec = codec
+        self._runner = runner
+        self._watching = watching
 
     def run(self, context: ssl.SSLContext | None, key: SharedKey | None = None) -> None:
         """Send the greeting, over TLS if `context` is given, and handle calls until the client disconnects."""
@@ -143,7 +148,8 @@ class ConnectionHandler:
             raise
         try:
             pending.confirm()
-            kind, body = Kind.RESULT, _ENCODED_NONE
+            kind = Kind.RESULT
+            body = _ENCODED_NONE
         except Exception as exc:  # noqa: BLE001 - sent to the client
             kind, body = Kind.ERROR, self._encode_error(exc)
         self._connection.send(kind, body)
@@ -181,7 +187,8 @@ class ConnectionHandler:
                 batch = batch[:half]
 
     def _encode(self, value: Any) -> bytes:
-        body, limit = self._codec.dumps(value), self._connection.protocol.limit
+        body = self._codec.dumps(value)
+        limit = self._connection.protocol.limit
         if len(body) > limit:
             raise CannotTravel(f"A result of {len(body)} bytes exceeds the limit of {limit}. Yield it in parts")
         return body

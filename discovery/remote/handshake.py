@@ -50,7 +50,8 @@ def authenticate_server(connection: MessageSocket, challenge: bytes, keys: Seque
     request = nonce + b"".join(_derive(key, b"session client proof", challenge + nonce) for key in keys)
     connection.send(Kind.AUTHENTICATE, request, timeout)
     response = connection.receive(timeout, whole=timeout).body
-    proof, place = response[:PROOF_BYTES], bytes(response[PROOF_BYTES:])
+    proof = response[:PROOF_BYTES]
+    place = bytes(response[PROOF_BYTES:])
     transcript = _transcript(challenge, request, place)
     for key in keys:
         if hmac.compare_digest(proof, _derive(key, b"session server proof", transcript)):
@@ -74,7 +75,8 @@ def authenticate_client(connection: MessageSocket, shared_key: SharedKey, timeou
     message = connection.receive(whole=timeout) if shared_key.required else connection.receive()
     if message.kind is not Kind.AUTHENTICATE:
         return message
-    request, keys = bytes(message.body), shared_key.accepted
+    request = bytes(message.body)
+    keys = shared_key.accepted
     nonces = challenge + request[:NONCE_BYTES]
     end = min(len(request), NONCE_BYTES + MAX_ACCEPTED_KEYS * PROOF_BYTES)
     proofs = [request[start : start + PROOF_BYTES] for start in range(NONCE_BYTES, end, PROOF_BYTES)]

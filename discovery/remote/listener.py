@@ -61,7 +61,9 @@ class Listener:
         self._listener.setblocking(False)
         self.host: str = own_side(self._listener)
         self.port: int = self._listener.getsockname()[1]
-        self._accepted, self._tick, self._interval = accepted, tick, every
+        self._accepted = accepted
+        self._tick = tick
+        self._interval = every
         self._warn = LogThrottle(log, every=WARNING_INTERVAL_SECONDS).warn
         self._closed = False
         self._lock = threading.Lock()  # guards the selector's registrations

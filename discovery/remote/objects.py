@@ -89,7 +89,9 @@ class ObjectTable:
     """
 
     def __init__(self, *, keep: float, clock: Callable[[], float], host: Callable[[str], str]) -> None:
-        self._keep, self._clock, self._host = keep, clock, host
+        self._keep = keep
+        self._clock = clock
+        self._host = host
         self._advertised_hosts = set[str]()
         self._lock = threading.RLock()
         self._objects: dict[str, Any] = {}

@@ -59,9 +59,13 @@ class ConnectionPool:
         key: SharedKey | None = None,
         clock: Callable[[], float] = uptime,
     ) -> None:
-        self._keys, self._requires_key = key.accepted if key else [], key is not None and key.required
-        self._context, self._connect_timeout = context, connect_timeout
-        self._max_message, self._on_lost, self._clock = max_message, lost, clock
+        self._keys = key.accepted if key else []
+        self._requires_key = key is not None and key.required
+        self._context = context
+        self._connect_timeout = connect_timeout
+        self._max_message = max_message
+        self._on_lost = lost
+        self._clock = clock
         self._lock = threading.Lock()
         self._idle: dict[tuple[str, int], list[tuple[float, MessageSocket]]] = {}  # (last used, connection)
         self._size = 0
@@ -118,7 +122,8 @@ class ConnectionPool:
         if [*places] == [server]:
             self._redirects.pop(server, None)
             return
-        entries, old = [server], list[tuple[str, int]]()
+        entries = [server]
+        old = list[tuple[str, int]]()
         if server not in places:
             self.forget(Address("", *server))  # a call to the old endpoint could hang
             entries += [key for key, before in list(self._redirects.items()) if server in before]
@@ -140,10 +145,12 @@ class ConnectionPool:
 
     def tidy(self) -> None:
         """Close dead and expired connections, and the oldest ones beyond the limit."""
-        now, expired = self._clock(), []
+        now = self._clock()
+        expired = []
         with self._lock:
             idle = [(last_used, place, entry) for place, entries in self._idle.items() for last_used, entry in entries]
-            self._idle, self._size = {}, 0
+            self._idle = {}
+            self._size = 0
             for last_used, place, connection in sorted(idle, key=itemgetter(0))[::-1]:
                 if self._size == _MAX_IDLE_TOTAL or last_used + _MAX_IDLE_SECONDS <= now or connection.readable:
                     expired.append(connection)
@@ -155,7 +162,9 @@ class ConnectionPool:
 
     def _connect(self, address: Address, within: float) -> MessageSocket:
         """Connect to the first of the server's endpoints that responds, and remember it."""
-        server, lost, end = address[1:], list[ConnectionLost](), self._clock() + within
+        server = address[1:]
+        lost = list[ConnectionLost]()
+        end = self._clock() + within
         places = self._redirects.get(server) or [
             (host, address.port) for host in sort_by_reachability(address.host.split(","))
         ]

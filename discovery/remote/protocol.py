@@ -210,7 +210,9 @@ class Protocol:
             return self._receive(data, allowed)
         except BadMessage:
             self.state = ConversationState.BROKEN
-            self._partial, self.partial, self._size = bytearray(), False, 0
+            self._partial = bytearray()
+            self.partial = False
+            self._size = 0
             raise
 
     def _receive(self, data: bytes | bytearray, allowed: dict[Kind, ConversationState] | None) -> Message | None:
@@ -224,7 +226,8 @@ class Protocol:
         if not size or len(frame) < size:
             if frame is data:
                 self._partial += data
-            self.partial, self._size = True, size
+            self.partial = True
+            self._size = size
             self.wanted = min(size - len(frame), _MAX_READ_BYTES) if size else _READ_AHEAD_BYTES
             return None
         if len(frame) > size:
@@ -233,9 +236,12 @@ class Protocol:
         if frame is data:
             body = data[HEADER.size :]
         else:
-            body, self._partial = self._partial, bytearray()
+            body = self._partial
+            self._partial = bytearray()
             del body[: HEADER.size]
-            self.partial, self.wanted, self._size = False, _READ_AHEAD_BYTES, 0
+            self.partial = False
+            self.wanted = _READ_AHEAD_BYTES
+            self._size = 0
         if self.session is not None:
             body = self.session.verify(kind, body)
         self.state = allowed[kind]

@@ -46,7 +46,8 @@ class Proxy:
     __slots__ = ("_address", "_client", "_within")
 
     def __init__(self, client: Caller, address: Address) -> None:
-        self._client, self._address = client, address
+        self._client = client
+        self._address = address
         self._within: float | None = None
 
     def __getattr__(self, name: str) -> "RemoteMethod":
@@ -88,7 +89,8 @@ class RemoteMethod:
     __slots__ = ("__weakref__", "_name", "_proxy")
 
     def __init__(self, proxy: Proxy, name: str) -> None:
-        self._proxy, self._name = proxy, name
+        self._proxy = proxy
+        self._name = name
 
     @property
     def __name__(self) -> str:

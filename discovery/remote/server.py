@@ -102,20 +102,26 @@ class Server:
         self._interfaces = None if host else configured_interfaces(interfaces)
         if self._interfaces and len(self._interfaces) == 1 and is_ip_address(self._interfaces[0]):
             host = self._interfaces[0]
-        self.host, self.port, self.toward = host, port, toward
+        self.host = host
+        self.port = port
+        self.toward = toward
         self._advertise = advertise or (host if host not in WILDCARD_HOSTS else "")
         self._access = access or Access()
         # Without a certificate only `start` fails, so that a `Registry` that serves nothing can be a TLS client.
-        self._tls, self._context = tls, tls.for_server() if tls and tls.certificate else None
+        self._tls = tls
+        self._context = tls.for_server() if tls and tls.certificate else None
         self._key = configured_key(shared_key)
         self._client = client or Client(tls=client_tls(tls), shared_key=self._key or "", server=lambda: self)
         self._codec = Codec(self._refer, self._client.resolve)
         self._keep, self._table = keep, objects.ObjectTable(keep=keep, clock=clock, host=self._host_for)
         self._async_runner = AsyncRunner()
         self._local = threading.local()  # this thread's `.connection`, and `.near`, its local address
-        self._max_connections, self._max_message, self._idle_timeout = max_connections, max_message, silence
+        self._max_connections = max_connections
+        self._max_message = max_message
+        self._idle_timeout = silence
         self._warn = LogThrottle(log, every=WARNING_INTERVAL_SECONDS).warn
-        self._interval, self._next_tick = min(max(keep, 1.0), 10.0, silence / 4), 0.0
+        self._interval = min(max(keep, 1.0), 10.0, silence / 4)
+        self._next_tick = 0.0
         self._lock = threading.RLock()
         self._connections: set[MessageSocket] = set()
         self._listener: Listener | None = None
@@ -331,7 +337,8 @@ class Server:
 
     def _serve_client(self, connection: MessageSocket, peer: str) -> None:
         try:
-            self._local.near, self._local.connection = own_side(connection.sock), connection
+            self._local.near = own_side(connection.sock)
+            self._local.connection = connection
             handler = ConnectionHandler(
                 connection,
                 peer,

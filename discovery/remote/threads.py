@@ -26,7 +26,9 @@ class BlockingOperation(Generic[T]):
 
     def __init__(self, function: Callable[[], T]) -> None:
         self.outcome: Future[T] = Future()
-        self._loop, self._finished, self._scope = asyncio.get_running_loop(), asyncio.Event(), CancelScope()
+        self._loop = asyncio.get_running_loop()
+        self._finished = asyncio.Event()
+        self._scope = CancelScope()
         context = contextvars.copy_context()
         threading.Thread(target=context.run, args=(self._run, function), name="awaited call", daemon=True).start()
 

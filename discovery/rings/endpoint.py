@@ -24,7 +24,8 @@ class RingEndpoint:
     """Exposes a tuple space to remote clients, through these methods only."""
 
     def __init__(self, space: TupleSpace, identity: str) -> None:
-        self._space, self._identity = space, identity
+        self._space = space
+        self._identity = identity
         # Entry numbers start at a random offset, so that a number from an earlier ring on this port cannot renew or
         # cancel another client's tuple.
         self._offset = secrets.randbits(48)
@@ -115,7 +116,8 @@ class _PendingTuple(_PendingRequest):
 
     def __init__(self, request: Request) -> None:
         super().__init__(request)
-        self.held, self.ready = request.takes, request.state != "waiting"
+        self.held = request.takes
+        self.ready = request.state != "waiting"
 
 
 class _PendingBatch(_PendingRequest):

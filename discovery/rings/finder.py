@@ -158,7 +158,8 @@ class RingFinger:
         interfaces: Sequence[str] | None = None,
     ) -> None:
         self.hosts = [hosts] if isinstance(hosts, str) else list(hosts)
-        self.port, self.interfaces = port, configured_interfaces(interfaces)
+        self.port = port
+        self.interfaces = configured_interfaces(interfaces)
         self.client = client or default_client
         self._primary: RemoteSpace | None = None
         for host in self.hosts:

@@ -70,7 +70,8 @@ class Registration:
         self._finger = finger or RingFinger()
         self._period = total_seconds(period, "period", error=BadTime)
         self._retry = total_seconds(retry, "retry", error=BadTime)
-        self._registered, self._stopped = threading.Event(), Stop()
+        self._registered = threading.Event()
+        self._stopped = Stop()
         self._membership: tuple[RemoteSpace, RemoteEntry, RemoteEvents] | None = None
         self._registered_address: Address | None = None
         self._thread = threading.Thread(target=self._run, name=f"registration {name}", daemon=True)
@@ -196,7 +197,8 @@ def services(finger: RingFinger | None = None, timeout: Duration = 2) -> dict[st
     by_host: dict[str, list[ServiceTuple]] = {}
     for ring in list(finger.rings(timeout)) or [finger.lookup_ring_any(timeout)]:
         for service in services_in(ring):
-            target, near = service[2], source_address_for(ring.address.host)
+            target = service[2]
+            near = source_address_for(ring.address.host)
             where = address_of(target) if isinstance(target, Proxy) else objects.address_of(target, near)
             by_host.setdefault((where or ring.address).host, []).append(service)
     return by_host

@@ -53,7 +53,8 @@ class RingServer:
         self.space = TupleSpace() if space is None else space
         self.identity = secrets.token_urlsafe(16)
         self._own_space = space is None
-        self._announce, self._host = announce, host
+        self._announce = announce
+        self._host = host
         self._beacon: Beacon | None = None
         client = Client(
             tls=client_tls(tls), shared_key=shared_key, timeout=5.0, connect_timeout=2.0, server=lambda: self._server

@@ -43,7 +43,8 @@ class RemoteSpace:
     """
 
     def __init__(self, client: Client, address: Address, identity: str = "") -> None:
-        self.address, self.identity = address, identity
+        self.address = address
+        self.identity = identity
         self._client = client
 
     def write(self, fields: Fields, expires: Expiry = None) -> "RemoteEntry":
@@ -102,7 +103,8 @@ class RemoteSpace:
         """
         pattern = _remote_template(template)
         found: list[Any] = []
-        after, size = -1, FIRST_PAGE_TUPLES
+        after = -1
+        size = FIRST_PAGE_TUPLES
         while limit is None or len(found) < limit:
             wanted = size if limit is None else min(size, limit - len(found))
             try:
@@ -116,7 +118,8 @@ class RemoteSpace:
             found += tuples
             if cursor is None:
                 break
-            after, size = cursor, min(2 * size or 1, MAX_PAGE_TUPLES)
+            after = cursor
+            size = min(2 * size or 1, MAX_PAGE_TUPLES)
         return found
 
     def notify(
@@ -141,7 +144,8 @@ class RemoteSpace:
     def taking_all(self, template: Fields, limit: int | None = None) -> "RemoteBatch":
         """Send a `take_all`, and return it as a request. The server holds the tuples until you confirm or cancel it."""
         # Never paged: a connection failure between pages would remove some tuples without delivering any.
-        pattern, wanted = _remote_template(template), MAX_PAGE_TUPLES if limit is None else min(limit, MAX_PAGE_TUPLES)
+        pattern = _remote_template(template)
+        wanted = MAX_PAGE_TUPLES if limit is None else min(limit, MAX_PAGE_TUPLES)
         while True:
             call = Call(self._client, self.address, "taking_all", [pattern, wanted])
             try:
@@ -252,7 +256,9 @@ class RemoteEntry:
     """Handle for a tuple written to a remote space. Every method makes a remote call."""
 
     def __init__(self, space: RemoteSpace, number: int, fields: Fields) -> None:
-        self._space, self._number, self._fields = space, number, fields
+        self._space = space
+        self._number = number
+        self._fields = fields
 
     @property
     def alive(self) -> bool:
@@ -327,7 +333,8 @@ class _LentRenewer:
     """Exposes a local renewer to the ring. Each renewal keeps it served until after the next one is due."""
 
     def __init__(self, renewer: Any, client: Client) -> None:
-        self._renewer, self._client = renewer, client
+        self._renewer = renewer
+        self._client = client
 
     def renew(self, stored: Stored) -> float:
         seconds, next_renewer = call_renewer(self._renewer, stored)

@@ -58,7 +58,8 @@ class _Table(Generic[T]):
             values[key] = OrderedDict(((bucket.number, bucket), (item.number, item)))
 
     def discard(self, field: Any, item: T) -> None:
-        values, value = self.fields[field], item.stored[field]
+        values = self.fields[field]
+        value = item.stored[field]
         key = value if type(value) in SCALAR_TYPES or hashable(value) else _UNHASHABLE
         bucket = values[key]
         if isinstance(bucket, OrderedDict):
@@ -124,7 +125,8 @@ class TupleIndex(Generic[T]):
             buckets = table.by_value(field, value)
             size = sum(map(len, buckets))
             if size < fewest:
-                best, fewest = buckets, size
+                best = buckets
+                fewest = size
         return _merged(best)
 
 

@@ -25,7 +25,8 @@ class ThreadPool(Generic[T]):
     """
 
     def __init__(self, work: Callable[[T], object], max_threads: int = MAX_RENEWER_THREADS) -> None:
-        self._work, self._max_threads = work, max_threads
+        self._work = work
+        self._max_threads = max_threads
         self._queue: deque[T] = deque()
         self._threads = self._idle = 0
         self._added = threading.Condition()

@@ -129,7 +129,8 @@ class Request(Waiter, Holding):
     def _notify_done(self) -> None:
         if self.answered is not None:
             self.answered.set()
-        callbacks, self.callbacks = self.callbacks, ()
+        callbacks = self.callbacks
+        self.callbacks = ()
         for callback in callbacks:
             self._call(callback)
 

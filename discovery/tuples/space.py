@@ -327,14 +327,16 @@ class TupleSpace:
             seconds, next_renewer = call_renewer(renewer, item.stored)
         except Exception as exc:  # noqa: BLE001 - a renewer may raise anything
             log.warning("%.200r expires: its renewer %.200r raised %.200r", item.stored, renewer, exc)
-            seconds, next_renewer = 0.0, None
+            seconds = 0.0
+            next_renewer = None
         with self._notifier, self._lock:
             now = self._settle()
             self._state.renewed(item, renewer, seconds, next_renewer, now)
 
     def _deliver(self) -> None:
         """Append events to their streams. The caller holds the lock, which keeps the events in order."""
-        events, self._state.events = self._state.events, []
+        events = self._state.events
+        self._state.events = []
         for stream, event in events:
             if event.kind == "close":
                 stream.end(event)
@@ -357,7 +359,8 @@ class TupleSpace:
                         log.warning("%r cannot start its expiry thread, retrying on next use: %s", self, exc)
                     self._sweeper_missing = True
                     return
-                self._sweeper, self._sweeper_missing = sweeper, False
+                self._sweeper = sweeper
+                self._sweeper_missing = False
             self._sweeper_wakes = -inf
             self._wake.notify()
 
@@ -376,7 +379,8 @@ class TupleSpace:
                 pause = _IDLE_TIMEOUT_SECONDS if wakes == inf else max(0.0, wakes - self.now())
                 woken = self._state.closed or self._wake.wait(min(pause, _THREAD_RETRY_SECONDS) if stuck else pause)
                 if self._state.closed or (wakes == inf and not woken and not stuck):
-                    self._sweeper, self._sweeper_wakes = None, inf
+                    self._sweeper = None
+                    self._sweeper_wakes = inf
                     return
                 self._sweeper_wakes = -inf
 
@@ -401,7 +405,8 @@ class _Notifier:
         pass
 
     def __exit__(self, *exc: object) -> None:
-        space, state = self._space, self._space._state
+        space = self._space
+        state = self._space._state
         # A thread that holds the lock may be delivering our changes right now, so wait for it.
         has_changes = state.answered or state.failed or state.events or state.due_renewals or space._lock.locked()
         if not has_changes and state.deadlines.next >= space._sweeper_wakes:

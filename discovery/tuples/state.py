@@ -62,7 +62,8 @@ class Waiter:
     number: int  # set by `SpaceState.submit`
 
     def __init__(self, template: Template, takes: bool) -> None:
-        self.template, self.takes = template, takes
+        self.template = template
+        self.takes = takes
         self.state: RequestState = "waiting"
         self.entry: Item | None = None  # the tuple that a take holds or has removed
         self.answer: Any = None
@@ -76,7 +77,8 @@ class EventListener:
     listed = False
 
     def __init__(self, kind: TupleEventKind | None, template: Template) -> None:
-        self.kind, self.template = kind, template
+        self.kind = kind
+        self.template = template
 
 
 class Batch:
@@ -141,7 +143,8 @@ class SpaceState(Generic[W, L]):
         """Add a tuple, and answer the requests that wait for it. Raises `RequestCanceled` if the space is closed."""
         if self.closed:
             raise _closed_error()
-        item.number, item.listed = next(self._numbers), True
+        item.number = next(self._numbers)
+        item.listed = True
         self.items.add(item)
         if self.listeners.size:
             self._emit("write", item.stored)
@@ -172,7 +175,9 @@ class SpaceState(Generic[W, L]):
     def withdraw(self, item: Item, now: float) -> bool:
         """Remove a tuple. Return False if it is gone or held by a take. A held tuple expires if it is put back."""
         if item.listed and item.holder is not None:
-            item.expires, item.renewer, item.renewing = now, None, False
+            item.expires = now
+            item.renewer = None
+            item.renewing = False
         elif item.listed:
             self._remove(item, "delete")
             return True
@@ -210,11 +215,13 @@ class SpaceState(Generic[W, L]):
         """Stop waiting, or put the tuple that a take holds back into its place. Return False if it is too late."""
         if waiter.state not in ("waiting", "held"):
             return False
-        item, error = waiter.entry, RequestCanceled(f"{waiter!r} was canceled")
+        item = waiter.entry
+        error = RequestCanceled(f"{waiter!r} was canceled")
         if item is None:
             self._fail(waiter, error)
         else:
-            waiter.state, waiter.error = "failed", error
+            waiter.state = "failed"
+            waiter.error = error
             self._put_back(item, now)
         return True
 
@@ -225,7 +232,8 @@ class SpaceState(Generic[W, L]):
         """
         if self.closed:
             raise _closed_error()
-        batch.items, batch.state = self.find_all(template, now, limit=limit), "held"
+        batch.items = self.find_all(template, now, limit=limit)
+        batch.state = "held"
         for item in batch.items:
             item.holder = batch
             if item.expires != inf:
@@ -252,7 +260,8 @@ class SpaceState(Generic[W, L]):
         """Send events to a listener for `seconds`. Raises `RequestCanceled` if the space is closed."""
         if self.closed:
             raise _closed_error()
-        listener.number, listener.listed = next(self._numbers), True
+        listener.number = next(self._numbers)
+        listener.listed = True
         self.listeners.add(listener)
         self.deadlines.set(listener, now + seconds)
 
@@ -299,7 +308,9 @@ class SpaceState(Generic[W, L]):
     def _serve(self, waiter: W, item: Item) -> None:
         waiter.answer = thaw(item.stored)
         if waiter.takes:
-            waiter.state, waiter.entry, item.holder = "held", item, waiter
+            waiter.state = "held"
+            waiter.entry = item
+            item.holder = waiter
             if item.expires != inf:  # otherwise it has no deadline
                 self.deadlines.drop(item)
         else:
@@ -312,7 +323,8 @@ class SpaceState(Generic[W, L]):
 
     def _fail(self, waiter: W, error: Exception) -> None:
         self._dequeue(waiter)
-        waiter.state, waiter.error = "failed", error
+        waiter.state = "failed"
+        waiter.error = error
         self.answered.append(waiter)
 
     def _dequeue(self, waiter: W) -> None:
@@ -320,7 +332,9 @@ class SpaceState(Generic[W, L]):
         self.deadlines.drop(waiter)
 
     def _set_lifetime(self, item: Item, start: float, seconds: float, renewer: Any) -> None:
-        item.expires, item.renewer, item.renewing = start + seconds, renewer, False
+        item.expires = start + seconds
+        item.renewer = renewer
+        item.renewing = False
         item.renewal_lead = renewal_lead_seconds(seconds) if renewer else 0.0
         self._schedule(item)
 
@@ -329,7 +343,8 @@ class SpaceState(Generic[W, L]):
             self.deadlines.set(item, item.expires - item.renewal_lead)
 
     def _remove(self, item: Item, kind: TupleEventKind) -> None:
-        item.listed, item.holder = False, None
+        item.listed = False
+        item.holder = None
         self.items.remove(item)
         if item.expires != inf:
             self.deadlines.drop(item)

@@ -34,7 +34,8 @@ class MovedModuleFinder:
 
     def exec_module(self, module: ModuleType) -> None:
         """Alias the current module, or copy its names into `module` if some of them were renamed too."""
-        old, new = module.__name__, self._moved[module.__name__]
+        old = module.__name__
+        new = self._moved[module.__name__]
         renamed = self._renamed.get(old, {})
         details = "".join(f"; {name} is {target}" for name, target in renamed.items())
         warnings.warn(f"{old} is now {new}{details}", DeprecationWarning, stacklevel=2)

@@ -42,8 +42,11 @@ class AsyncBlock:
 
     def __init__(self, name: str, acquire: Callable[[WaitStrategy], LeaseTerm]) -> None:
         self.task = asyncio.current_task()
-        self._loop, self._acquire = asyncio.get_running_loop(), acquire
-        self._acquired, self._finished, self._leaving = asyncio.Event(), asyncio.Event(), threading.Event()
+        self._loop = asyncio.get_running_loop()
+        self._acquire = acquire
+        self._acquired = asyncio.Event()
+        self._finished = asyncio.Event()
+        self._leaving = threading.Event()
         self._waiting = _CancellableWait(self._leaving)
         self._term: LeaseTerm | None = None
         self._error: BaseException | None = None

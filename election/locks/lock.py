@@ -81,7 +81,8 @@ class Lock:
         self.timeout = _checked_timeout(timeout)
         self._leases: Sequence[str] = [self.name]
         self._seen: dict[str, View] = {}
-        self._policy, self._store = LeasePolicy(ttl=ttl, fast_failover=fast_failover), store
+        self._policy = LeasePolicy(ttl=ttl, fast_failover=fast_failover)
+        self._store = store
         if store is not None:
             self._register()  # validates the URL
 

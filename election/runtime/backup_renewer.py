@@ -49,7 +49,9 @@ class BackupRenewer:
     def __init__(
         self, terms: Callable[[], Sequence[Renewable]], now: Callable[[], float], store_error: type[Exception]
     ) -> None:
-        self._terms, self._now, self._store_error = terms, now, store_error
+        self._terms = terms
+        self._now = now
+        self._store_error = store_error
         self._warned = False
 
     def start(self, is_needed: Callable[[], bool]) -> None:

@@ -24,7 +24,8 @@ It protects third-party locks that would otherwise stay locked forever in the ch
 locks that OpenSSL takes while it creates a TLS context.
 """
 
-_generation, _pid = 0, getpid()
+_generation = 0
+_pid = getpid()
 _pid_check_lock = threading.Lock()
 _functions: list[Callable[[], object]] = []
 # Not `WeakMethod`, whose callback can print an AttributeError while the interpreter exits.
@@ -131,7 +132,8 @@ def call_after_fork(function: Callable[[], object]) -> None:
 
 def _after_fork() -> None:
     global _generation, _pid
-    _generation, _pid = _generation + 1, getpid()
+    _generation = _generation + 1
+    _pid = getpid()
     for function in _functions:
         function()
     for reference in _methods.keyrefs():  # a copy, because a callback may register or drop other owners

@@ -84,7 +84,8 @@ def _wait_at_exit(real: RealThreads) -> None:
     @atexit.register
     def wait() -> None:
         global _exiting
-        _exiting, end = True, time.monotonic() + EXIT_WAIT_SECONDS
+        _exiting = True
+        end = time.monotonic() + EXIT_WAIT_SECONDS
         while not all(forked() for forked in tuple(_running.values())) and time.monotonic() < end:
             real.sleep(0.005)
 

@@ -63,14 +63,18 @@ class BoundedSocket:
     """
 
     def __init__(self, sock: socket.socket, timeout: float) -> None:
-        self._sock, self._timeout = sock, timeout
-        self._deadline, self._remaining_bytes = 0.0, 0
-        self.fileno, self.close = sock.fileno, sock.close
+        self._sock = sock
+        self._timeout = timeout
+        self._deadline = 0.0
+        self._remaining_bytes = 0
+        self.fileno = sock.fileno
+        self.close = sock.close
 
     def sendall(self, command: bytes) -> None:
         """Send a command and reset the limits for its response."""
         self._sock.sendall(command)
-        self._deadline, self._remaining_bytes = time.monotonic() + self._timeout, MAX_RESPONSE_BYTES
+        self._deadline = time.monotonic() + self._timeout
+        self._remaining_bytes = MAX_RESPONSE_BYTES
 
     def recv(self, size: int) -> bytes:
         """Return the next chunk of the response.

@@ -25,7 +25,9 @@ class ConnectionHolder(Generic[C]):
     ) -> None:
         self.lock = threading.Lock()
         self.connection: C | None = None
-        self._readable, self._close, self._last_use = readable, close, LastUse()
+        self._readable = readable
+        self._close = close
+        self._last_use = LastUse()
 
     def disconnect_if_dead(self) -> None:
         """Record a use, and disconnect if the connection may have died while idle. Call it under the lock."""
@@ -37,7 +39,8 @@ class ConnectionHolder(Generic[C]):
 
     def disconnect(self) -> None:
         """Close the connection, if there is one. Call it under the lock."""
-        connection, self.connection = self.connection, None
+        connection = self.connection
+        self.connection = None
         if connection is not None:
             self._close(connection)
 

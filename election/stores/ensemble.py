@@ -64,7 +64,8 @@ class EnsembleRegister(BatchRegister, Generic[C]):
     """A register connected to one server of a cluster. Versions are tuples that start with the generation."""
 
     def __init__(self, settings: EnsembleSettings) -> None:
-        self.settings, self.endpoints = settings, settings.endpoints
+        self.settings = settings
+        self.endpoints = settings.endpoints
         self._endpoint_index = 0
         self._highest_seen: dict[str, float] = {}
         self._listener = HintListener(self._stream)

@@ -27,7 +27,8 @@ class LastUse:
 
         `readable` returns whether the socket is readable. No response is pending, so readable means closed.
         """
-        before, self._at = self._at, time.monotonic()
+        before = self._at
+        self._at = time.monotonic()
         pause = self._at - before
         return pause > IDLE_CHECK_SECONDS and (pause > MAX_IDLE_SECONDS or readable())
 

@@ -78,14 +78,17 @@ class MemoryHints:
     live = True
 
     def __init__(self, register: MemoryRegister, name: str, news: Callable[[], object]) -> None:
-        self.news, self._register, self._name = news, register, name
+        self.news = news
+        self._register = register
+        self._name = name
         local = register._process.get()
         with local.lock:
             local.watches.setdefault(name, []).append(self)
 
     def close(self) -> None:
         """Stop the notifications."""
-        local, name = self._register._process.get(), self._name
+        local = self._register._process.get()
+        name = self._name
         with local.lock:
             remaining = [hints for hints in local.watches.pop(name, []) if hints is not self]
             if remaining:

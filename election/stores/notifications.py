@@ -78,7 +78,8 @@ class HintListener:
         """Stop the thread, if this process started it. No watch is live afterwards."""
         if state := self._state.peek():
             with state.lock:
-                listener, state.listener = state.listener, None
+                listener = state.listener
+                state.listener = None
             if listener:
                 listener.end()
 
@@ -87,7 +88,10 @@ class CellWatch:
     """A subscription to one cell, as returned by `Register.watch`."""
 
     def __init__(self, listener: "_ListenerThread", name: str, news: Callable[[], object]) -> None:
-        self.name, self.news, self._listener, self._closed = name, news, listener, False
+        self.name = name
+        self.news = news
+        self._listener = listener
+        self._closed = False
         listener.add(self)
 
     @property
@@ -107,8 +111,11 @@ class _ListenerThread:
 
     def __init__(self, connect: Callable[[], HintStream]) -> None:
         self.forked = fork_detector()
-        self.stop, self.live = threading.Event(), False
-        self._connect, self._lock, self._watches = connect, threading.Lock(), dict[str, set[CellWatch]]()
+        self.stop = threading.Event()
+        self.live = False
+        self._connect = connect
+        self._lock = threading.Lock()
+        self._watches = dict[str, set[CellWatch]]()
         self._stream: HintStream | None = None
 
     def add(self, watch: CellWatch) -> None:
@@ -142,7 +149,8 @@ class _ListenerThread:
             self.end()  # the next watch starts another thread
 
     def _listen(self) -> None:
-        clock, failures = SystemClock(), 0
+        clock = SystemClock()
+        failures = 0
         while not self.stop.is_set():
             live_since: float | None = None
             try:
@@ -158,7 +166,8 @@ class _ListenerThread:
                         self._notify(names)
             except StoreUnavailable as exc:
                 log.debug("change notifications are unavailable: %s", exc)
-            self._stream, self.live = None, False
+            self._stream = None
+            self.live = False
             if live_since is not None:
                 self._notify(None)
             stable = live_since is not None and clock.now() - live_since >= STABLE_SECONDS

@@ -24,7 +24,8 @@ def redacted(url: object) -> object:
     """Return `url` with `***` for each password. An object whose `repr` contains a password becomes a string."""
     text = url if isinstance(url, str) else repr(url)
     spans = _password_spans(text)
-    shown, position = "", 0
+    shown = ""
+    position = 0
     for start, end in spans:
         if start >= position:
             shown += text[position:start] + "***"
@@ -63,7 +64,8 @@ def _password_spans(text: str) -> list[tuple[int, int]]:
 def _userinfo_password(text: str) -> tuple[int, int] | None:
     """Return the span of the password in `user:password@host`, with or without a scheme."""
     scheme = _SCHEME.match(text)
-    start, at = scheme.end() if scheme else 0, text.rfind("@")
+    start = scheme.end() if scheme else 0
+    at = text.rfind("@")
     if at < start or _FILE.match(text):
         return None
     if _USER_AT_HOST.match(text, start, at) and "?" in text[start:at]:

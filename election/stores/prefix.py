@@ -23,7 +23,8 @@ class PrefixedRegister(FullRegister):
         if not re.fullmatch(PREFIX_PATTERN, prefix):
             hint = "" if prefix and "$" not in prefix else ". Check for an unset or unexpanded variable"
             raise ValueError(f"prefix must be 1 to 32 letters, digits, '.', '-' or '_', not {prefix!r}{hint}")
-        self.store, self.prefix = with_default_methods(store), prefix
+        self.store = with_default_methods(store)
+        self.prefix = prefix
         self.servers = [PrefixedRegister(part, prefix) for part in getattr(store, "servers", ()) if part is not store]
 
     def _key(self, name: str) -> str:

@@ -135,7 +135,8 @@ def address(text: str, default_port: int) -> tuple[str, int]:
     """Parse `host[:port]`, with IPv6 addresses in brackets. Raises ValueError."""
     host, colon, port = text.strip().rpartition(":") if not text.endswith("]") else (text, "", "")
     if not colon:
-        host, port = text.strip(), str(default_port)
+        host = text.strip()
+        port = str(default_port)
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536 or (":" in host and not _is_ipv6(host)):
         raise ValueError(f"{text!r} is not host:port" + ("" if text else ". Check for an unset variable"))

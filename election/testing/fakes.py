@@ -53,7 +53,9 @@ class FakeClock:
 
 class _Skewed:
     def __init__(self, clock: Clock, rate: float, offset: float) -> None:
-        self._clock, self._rate, self._offset = clock, rate, offset
+        self._clock = clock
+        self._rate = rate
+        self._offset = offset
 
     def now(self) -> float:
         return self._clock.now() * self._rate + self._offset
@@ -83,7 +85,9 @@ class FaultyStore:
     """
 
     def __init__(self, clock: Clock, age: Duration = math.inf, *, hints: bool = False) -> None:
-        self.hints, self.mute, self.live = hints, False, True
+        self.hints = hints
+        self.mute = False
+        self.live = True
         self._changed: collections.deque[str] = collections.deque()
         self.cells: dict[str, Cell] = {}
         self._clock = clock
@@ -139,7 +143,8 @@ class FaultyStore:
 
     def deliver(self) -> int:
         """Apply the delayed writes in order, and return how many succeeded."""
-        delayed, self._delayed = self._delayed, []
+        delayed = self._delayed
+        self._delayed = []
         landed = sum(self._swap(name, data, expected) is not None for _, name, data, expected in delayed)
         self._send_hints()
         return landed
@@ -181,7 +186,9 @@ class FaultyHints:
     """A subscription to one cell of a `FaultyStore`."""
 
     def __init__(self, store: FaultyStore, name: str, news: Callable[[], object]) -> None:
-        self.news, self._store, self._name = news, store, name
+        self.news = news
+        self._store = store
+        self._name = name
         with store.lock:
             store._watches.setdefault(name, {})[self] = None
 

@@ -36,7 +36,10 @@ class _Member:
     """A simulated process: one candidate with its own clock and store connection."""
 
     def __init__(self, number: int, store: FaultyStore, clock: Clock, rate: float, policy: LeasePolicy) -> None:
-        self.who, self.link, self.rate, self.clock = str(number), store.link(), rate, clock
+        self.who = str(number)
+        self.link = store.link()
+        self.rate = rate
+        self.clock = clock
         self.renewer = LeaseRenewer(clock)
         self.candidate = Candidate(
             self.link, NAME, policy, clock=clock, renew_with=lambda _register, term: self.renewer.add(term)
@@ -207,7 +210,8 @@ class Scenario:
                 record, _ = read_record(self.store.link(), NAME)
                 _assert_equal("none" if record is None else "foreign" if record.foreign else record.state.value, answer)
             case ("fence", ("grew?" | "kept?") as how):
-                before, self._fence = self._fence, max((term.fence for term in self.verifier.terms), default=0)
+                before = self._fence
+                self._fence = max((term.fence for term in self.verifier.terms), default=0)
                 assert (self._fence > before) is (how == "grew?"), f"the fence was {before} and is now {self._fence}"
             case _:
                 raise ValueError("unknown step")

@@ -32,7 +32,8 @@ def shadowed_settings(worker: object, defaults: type, given: Container[str]) -> 
         given: the settings that were passed as keyword arguments. These are never ignored.
     """
     for name, reason in _IGNORED_BECAUSE.items():
-        value, default = getattr(worker, name), getattr(defaults, name)
+        value = getattr(worker, name)
+        default = getattr(defaults, name)
         # The application's value may be an array, for which `==` does not return a bool.
         is_default = value is default or (isinstance(value, str | float | int) and value == default)
         is_given = name in given or (name in SCHEDULE_OPTIONS and "schedule" in given)

@@ -66,7 +66,8 @@ def borrow(
     """
     require_watchdog(f"use `with registry.borrow({url!r}):` in a Python program")
     with open_registry(where, tls=tls.load()) as registry, notifying_systemd():
-        loan, status = registry.borrow(url, ttl=ttl, timeout=wait, holder=holder), EXIT_LEASE_LOST
+        loan = registry.borrow(url, ttl=ttl, timeout=wait, holder=holder)
+        status = EXIT_LEASE_LOST
         try:
             with contextlib.suppress(LoanLost), loan, SignalQueue(*signals_to_handle()) as signals:
                 status = run_while(loan, ttl, command, loan_variables(loan), signals)

@@ -89,7 +89,8 @@ def wrapped(text: Text, console: _Console, indent: int = 0) -> Text:
     """
     if not console.is_screen:
         return text
-    ends, used = [], 0
+    ends = []
+    used = 0
     for found in UNBREAKABLE.finditer(text.plain):
         if used > indent and used + cell_len(found[0].rstrip()) > console.width:
             ends.append(found.start())
@@ -127,7 +128,8 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
     if not fits(rows):
         widths = [min(MAX_PADDED_WIDTH, width) for width in widths]
         if out.is_screen:
-            excess, widest = sum(widths) + 2 * (len(widths) - 1) - out.width, max(widths)
+            excess = sum(widths) + 2 * (len(widths) - 1) - out.width
+            widest = max(widths)
             if 0 < excess <= widest - MAX_PADDED_WIDTH // 2:  # shrinking the widest column is enough
                 widths[widths.index(widest)] -= excess
             return [Text("\n").join(_fold_row(row, widths)) for row in rows]
@@ -137,9 +139,11 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
 
 def _fold_row(row: Sequence[str], widths: Sequence[int]) -> Iterator[Text]:
     """Yield the lines of one row, keeping each cell in its column where possible."""
-    line, start = "", 0
+    line = ""
+    start = 0
     for cell, width in zip(row, widths, strict=True):
-        used, end = cell_len(line), start + cell_len(cell)
+        used = cell_len(line)
+        end = start + cell_len(cell)
         if not start or (end <= out.width and (not line or used + 2 <= start)):
             line += " " * (start - used) + cell
         elif start >= out.width and used + 2 + cell_len(cell) <= out.width:

@@ -110,7 +110,8 @@ def _discover_services(register: Register) -> Iterator[Callable[[], tuple[dict[s
 
     Yields a function that returns their announcements by name, and whether mDNS delivered one from another host.
     """
-    announcements, remote = dict[str, Properties](), threading.Event()
+    announcements = dict[str, Properties]()
+    remote = threading.Event()
     local_addresses = {"", *(str(item.ip) for item in local_interfaces())}
 
     def on_announcement(name: str, properties: Properties | None) -> None:

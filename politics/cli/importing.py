@@ -223,7 +223,8 @@ def _loaded_from(path: Path) -> list[ModuleType]:
 
 def _import_as_package_member(path: Path) -> ModuleType:
     """Import a file as part of its directory's package, so that `from . import other` works."""
-    root, name = path.parent, path.stem
+    root = path.parent
+    name = path.stem
     while name == path.stem or (root / "__init__.py").is_file():
         root, name = root.parent, f"{root.name}.{name}"
     sys.path.insert(0, str(root))

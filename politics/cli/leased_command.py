@@ -20,7 +20,9 @@ from politics.runtime.systemd import ServiceManager
 from politics.settings import service_manager
 
 # 124 follows timeout(1); 126 and 127 follow env(1) and the shells.
-EXIT_LEASE_LOST, EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND = 124, 126, 127
+EXIT_LEASE_LOST = 124
+EXIT_NOT_EXECUTABLE = 126
+EXIT_NOT_FOUND = 127
 FORWARDED_SIGNALS = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGWINCH")
 GRACE_SECONDS = 10.0
 """The delay from SIGTERM to SIGKILL at the time limit, and how long leftover background processes may run."""
@@ -67,7 +69,8 @@ def signals_to_handle() -> Sequence[int]:
 @contextlib.contextmanager
 def notifying_systemd() -> Iterator[ServiceManager]:
     """Report readiness to systemd, even on standby, and send watchdog pings until the block exits."""
-    manager, done = ServiceManager(*service_manager()), threading.Event()
+    manager = ServiceManager(*service_manager())
+    done = threading.Event()
 
     def send_heartbeats() -> None:
         while not done.wait(manager.period):
@@ -139,7 +142,9 @@ def _supervise(child: RunningCommand, held: Held, ttl: float, signals: SignalQue
     Returns its exit code, or None if it had to be stopped.
     """
     # Kill while a sixth of the lease remains. A tenth was too late on a loaded host.
-    clock, stop_requested, until = SystemClock(), False, float("inf")
+    clock = SystemClock()
+    stop_requested = False
+    until = float("inf")
     while (status := child.poll()) is None:
         late = clock.now() >= end
         until = min(end + GRACE_SECONDS, clock.now() + held.remaining() - ttl / 6)
@@ -169,7 +174,8 @@ def _forward_signal(number: int, child: RunningCommand) -> None:
 def _wait_for_background(child: RunningCommand, held: Held, ttl: float, signals: SignalQueue) -> None:
     """Give the command's background processes time to finish, such as the `tee` in `exec > >(tee log)`."""
     clock = SystemClock()
-    end, pause = clock.now() + GRACE_SECONDS, 0.005
+    end = clock.now() + GRACE_SECONDS
+    pause = 0.005
     while child.has_leftovers():
         if clock.now() >= end or held.lost.is_set() or held.remaining() < ttl / 3:
             print_error(

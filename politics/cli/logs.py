@@ -128,7 +128,8 @@ class LossyFile(io.FileIO):
 
     def __init__(self, number: int, on_error: Callable[[OSError], object]) -> None:
         super().__init__(number, "w", closefd=False)
-        self._on_error, self._failed = on_error, False
+        self._on_error = on_error
+        self._failed = False
 
     def write(self, data: "ReadableBuffer", /) -> int:
         """Write or drop part of `data`, and return the number of bytes consumed."""
@@ -142,7 +143,8 @@ class LossyFile(io.FileIO):
                 raise OSError("the pipe is full and is not being read")
             return super().write(data) or 0
         except OSError as exc:
-            failed, self._failed = self._failed, True
+            failed = self._failed
+            self._failed = True
             if not failed:
                 self._on_error(exc)
             return len(data)

@@ -22,7 +22,8 @@ class _OnceCreated:
     """Delegates to an SQLite register once another process has created its file, so `--watch` picks it up."""
 
     def __init__(self, register: Register) -> None:
-        self._register, self._missing = register, _Missing()
+        self._register = register
+        self._missing = _Missing()
 
     def __repr__(self) -> str:
         return str(vars(adapter_of(self._register))["path"])

@@ -45,7 +45,8 @@ def resign(
     Example: politics resign mailer --servers localhost:11211
     """
     group = shorten_name(group)
-    now, reported = SystemClock().now, list[str]()
+    now = SystemClock().now
+    reported = list[str]()
 
     def report_once(message: str) -> None:
         if not reported:

@@ -152,7 +152,8 @@ def _make_all(targets: list[str], options: dict[str, Any]) -> list[Runnable]:
     Raises:
         typer.BadParameter: a target or option is invalid, or two workers use the same lease.
     """
-    workers, leases = list[Runnable](), set[str]()
+    workers = list[Runnable]()
+    leases = set[str]()
     for target in targets:
         with reporting_user_errors(target):
             workers.append(_make(load(target), target, options))

@@ -55,7 +55,9 @@ def render_to_fit(rows: list[Row], notes: Sequence[str], *, wide: bool = False) 
         table = _without(_table(rows, wide=False), "iteration", "lease", "last run")
     title, *groups = _with_title(table)
     footer = Text("\n").join([*_schedulers([*filter(_is_stopped_job, rows)], wide), *_footer(rows, notes)])
-    lines, last, left = screen_lines(title), screen_lines(footer), len(rows)
+    lines = screen_lines(title)
+    last = screen_lines(footer)
+    left = len(rows)
     for row, line in zip(rows, groups, strict=True):
         _colour_state(line, row)
         more = screen_lines(line.append_text(_details(_problem_lines(row))))
@@ -236,7 +238,8 @@ def _describe_next_run(row: Row) -> str:
 
 def _describe_last_run(row: Row, brief: bool) -> str:
     """Describe the last run, with its host unless that is the leader's. `brief` omits the duration."""
-    run, holder = last_run(row), row.lease.holder
+    run = last_run(row)
+    holder = row.lease.holder
     if run is None:
         return ""
     text = run.outcome if brief else run.result

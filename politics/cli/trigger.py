@@ -64,7 +64,8 @@ def trigger(
 
 def _follow(run: TriggeredRun, signals: SignalQueue, wait: float | None) -> int:
     """Report progress until the run finishes or `wait` seconds have passed, and return the exit code."""
-    now, last_message = SystemClock().now, ""
+    now = SystemClock().now
+    last_message = ""
     end = math.inf if wait is None else now() + wait
 
     def report_outage(message: str) -> None:

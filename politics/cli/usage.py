@@ -85,7 +85,8 @@ class Command(WrappedHelp, TyperCommand):
                 raise
         dashes = "--" in args
         end = args.index("--") if dashes else len(args)
-        before, words = args[:end], args[end + 1 :]
+        before = args[:end]
+        words = args[end + 1 :]
         try:
             # Report NAME as missing instead of taking it from COMMAND.
             if words and is_command(words) and not self._has(ctx, before, arguments[0]):
@@ -98,7 +99,8 @@ class Command(WrappedHelp, TyperCommand):
                 one = before if len(before) == 1 else []  # the last of several words may be an option's value
                 name, command = arguments[0].metavar, shlex.join(words or one) or "COMMAND"
                 if "://" in command and not words:  # a service URL, not a command
-                    name, command = command, "COMMAND"
+                    name = command
+                    command = "COMMAND"
                 exc.message = f"Write both, with -- between them: {ctx.command_path} {name} -- {command}"  # type: ignore[attr-defined]
             raise
 
@@ -263,7 +265,8 @@ def label(param: Any) -> str:
 
 def parameter_help(param: Any) -> str:
     """Return a parameter's help, with its default and its environment variable."""
-    show_default, default = getattr(param, "show_default", False), getattr(param.default, "value", param.default)
+    show_default = getattr(param, "show_default", False)
+    default = getattr(param.default, "value", param.default)
     if isinstance(show_default, str):
         default = show_default
     elif not show_default or default is None or getattr(param, "is_flag", False):

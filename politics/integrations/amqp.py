@@ -128,7 +128,10 @@ class ElectedConsumer(Daemon):
         self._work = work or self.perform
         check_plain_callables(type(self).__name__, [("the handler", self._work)])
         self.group = group or self._queues[0].name
-        self._prefetch, self._attempts, self._grace, self._options = prefetch, attempts, grace, options
+        self._prefetch = prefetch
+        self._attempts = attempts
+        self._grace = grace
+        self._options = options
         self._ttl = self._make_run(None).policy.ttl
         # RabbitMQ closes a connection after two or three missed heartbeats: when the lease expires or soon after.
         self._heartbeat = max(1, round(self._ttl / 2))

@@ -34,7 +34,8 @@ def sending_heartbeats(connection: Any, term: LeaseTerm, seconds: float) -> Iter
     A hung process therefore loses the queue soon after it loses the lease. Yields a lock, already held, that guards
     the connection. Release it while the handler runs.
     """
-    connection_lock, finished = threading.Lock(), threading.Event()
+    connection_lock = threading.Lock()
+    finished = threading.Event()
 
     def beat() -> None:
         with contextlib.suppress(*connection.connection_errors):  # the consumer thread sees them too

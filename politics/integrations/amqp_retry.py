@@ -60,14 +60,20 @@ class MessageRetrier:
         clock: Clock,
         health: ConsumerHealth,
     ) -> None:
-        self._group, self._work, self._attempts, self._dead_letter = group, work, attempts, dead_letter
-        self._term, self._wake, self._clock = term, wake, clock
+        self._group = group
+        self._work = work
+        self._attempts = attempts
+        self._dead_letter = dead_letter
+        self._term = term
+        self._wake = wake
+        self._clock = clock
         self._health = health
         self._progress = dict[str, MessageProgress]()  # by queue
 
     def handle(self, message: Any) -> bool:
         """Handle a message unless it has already been handled. Return whether to acknowledge it."""
-        name, content = queue_of(message), _content(message)
+        name = queue_of(message)
+        content = _content(message)
         progress = self._progress.get(name)
         if progress is None or progress.content != content or not message.delivery_info["redelivered"]:
             progress = self._progress[name] = MessageProgress(content)
@@ -143,7 +149,8 @@ def queue_of(message: Any) -> str:
 
 def _content(message: Any) -> object:
     """Return the parts of a message that do not change on redelivery."""
-    info, properties = message.delivery_info, dict(message.properties)
+    info = message.delivery_info
+    properties = dict(message.properties)
     properties.pop("application_headers", None)  # a duplicate of `headers`
     headers = {key: value for key, value in message.headers.items() if key not in DELIVERY_COUNT_HEADERS}
     return info["exchange"], info["routing_key"], message.body, properties, headers

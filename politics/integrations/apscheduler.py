@@ -121,8 +121,12 @@ class LeaderJobs:
     """Ties a scheduler to a lease. Returned by `run_on_leader`."""
 
     def __init__(self, scheduler: BaseScheduler, name: str, grace: Duration, options: Options) -> None:
-        self._scheduler, self._name, self._grace, self._options = scheduler, name, grace, options
-        self._leader_loop, self._clock = self._make_leader_loop(), SystemClock()
+        self._scheduler = scheduler
+        self._name = name
+        self._grace = grace
+        self._options = options
+        self._leader_loop = self._make_leader_loop()
+        self._clock = SystemClock()
         self._log_throttle = LogThrottle(log, self._clock)
         self._submitted_ms = 0
         self._query_started_at = math.inf  # start of the job store query in progress, if any
@@ -342,9 +346,11 @@ class LeaderJobs:
                 if job.next_run_time is None or job.next_run_time > latest:  # a job without a next time is paused
                     continue
                 log.info("%s: skipping the runs of %r that were due under an earlier leader", self._name, job.name)
-                previous, following = None, job.trigger.get_next_fire_time(None, after)
+                previous = None
+                following = job.trigger.get_next_fire_time(None, after)
                 while following not in (None, previous) and following <= latest:  # some triggers ignore `after`
-                    previous, following = following, job.trigger.get_next_fire_time(following, after)
+                    previous = following
+                    following = job.trigger.get_next_fire_time(following, after)
                 if following is None:
                     job.remove()
                 else:
@@ -352,7 +358,8 @@ class LeaderJobs:
 
     def _record_submissions(self, term: LeaseTerm) -> None:
         """Write each submitted time to the record, until the term ends or only a third of the lease is left."""
-        margin, written = self._leader_loop.policy.ttl / 3, self._submitted_ms
+        margin = self._leader_loop.policy.ttl / 3
+        written = self._submitted_ms
         while (remaining := term.remaining() - margin) > 0 and not term.lost.is_set():
             self._wakeup.wait(min(remaining, JOB_STORE_TIMEOUT_SECONDS))
             self._wakeup.clear()

@@ -35,7 +35,9 @@ class BeatAgenda:
     """
 
     def __init__(self, scheduler: Any, last_run: LastRun, catch_up: float) -> None:
-        self._scheduler, self._last_run, self._catch_up = scheduler, last_run, microseconds(catch_up)
+        self._scheduler = scheduler
+        self._last_run = last_run
+        self._catch_up = microseconds(catch_up)
         self.position: Position | None = None
         """How far ticks have been sent, or None if unknown."""
         self.start_over()
@@ -106,7 +108,8 @@ class BeatAgenda:
         self._entries[digest_of(entry.name)] = entry
 
     def _read_entries(self) -> None:
-        known, entries = {entry.name: entry for entry in self._entries.values()}, self._scheduler.schedule
+        known = {entry.name: entry for entry in self._entries.values()}
+        entries = self._scheduler.schedule
         if not self._scheduler.schedules_equal(known, entries):
             self.start_over()
             self._entries = dict(sorted((digest_of(name), entry) for name, entry in entries.items()))

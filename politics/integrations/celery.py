@@ -108,7 +108,8 @@ def _last_before(when: Any, start: datetime, until: datetime, zone: Any, gap: ti
 
     Each search resumes `gap` after the previous event.
     """
-    before, now = when.nowfun, start
+    before = when.nowfun
+    now = start
     try:
         when.nowfun = lambda: now.astimezone(zone)
         while now < (event := now + when.remaining_estimate(now.astimezone(zone))) <= until:
@@ -272,7 +273,8 @@ class LeaderScheduler(Scheduler):
             )
 
     def _hand_over(self) -> None:
-        term, self._term = self._term, None
+        term = self._term
+        self._term = None
         if term is None:
             self._candidate.withdraw()  # a signal may have interrupted the campaign just after it won the lease
         else:

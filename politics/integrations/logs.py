@@ -123,9 +123,13 @@ class _Sender:
     """One process's buffer of records, and the thread that sends them."""
 
     def __init__(self, service: str, capacity: int, network: LogNetwork) -> None:
-        self._service, self._registry = service, Registry(**network)
-        self._ready, self._stop, self._closing = threading.Event(), threading.Event(), False
-        self._log_throttle, self._dropped = LogThrottle(log, SystemClock()), 0
+        self._service = service
+        self._registry = Registry(**network)
+        self._ready = threading.Event()
+        self._stop = threading.Event()
+        self._closing = False
+        self._log_throttle = LogThrottle(log, SystemClock())
+        self._dropped = 0
         self._queue = Queue[Record | None](capacity)
         self._thread = threading.Thread(target=self._run, name="politics-log", daemon=True)
         self._thread.start()
@@ -169,7 +173,8 @@ class _Sender:
         if self._log_throttle.clear():
             log.warning("the log collector %r is reachable again", self._service)
         if self._dropped and self._queue.empty():
-            dropped, self._dropped = self._dropped, 0
+            dropped = self._dropped
+            self._dropped = 0
             log.warning("the buffer for the log collector %r was full; records dropped: %d", self._service, dropped)
 
     def _on_send_failure(self, error: BaseException, _attempt: int) -> None:
@@ -195,7 +200,8 @@ def _batches(queue: Queue[Record | None]) -> Iterator[list[Record]]:
     """Yield the queued records in batches, until the None sentinel."""
     record: Record | None = {}
     while record is not None:
-        batch, record = list[Record](), queue.get()
+        batch = list[Record]()
+        record = queue.get()
         while record is not None:
             batch.append(record)
             if len(batch) == BATCH_SIZE or queue.empty():

@@ -12,7 +12,9 @@ class FairSemaphore:
     """
 
     def __init__(self, count: int) -> None:
-        self._free, self._lock, self._waiting = count, threading.Lock(), deque[threading.Event]()
+        self._free = count
+        self._lock = threading.Lock()
+        self._waiting = deque[threading.Event]()
 
     def acquire(self, timeout: float) -> bool:
         """Wait up to `timeout` seconds for a permit. Return whether one was acquired."""

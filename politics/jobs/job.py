@@ -58,7 +58,10 @@ class Job:
         keep: float,
         on_dead: OnDead | None,
     ) -> None:
-        self._table, self._renewer, self._job_lease, self._on_dead = table, renewer, lease, on_dead
+        self._table = table
+        self._renewer = renewer
+        self._job_lease = lease
+        self._on_dead = on_dead
         self.id, self.attempt, self.key = lease.job.id, lease.job.attempt, lease.job.key
         """The job's id, its attempt number (starting at 1, usable as a fencing token) and its deduplication key."""
         self.data = loads(lease.job.data)
@@ -67,7 +70,9 @@ class Job:
         """The queue's settings. You can override them for this job while it runs."""
         self._result: str | None = None
         self._result_error: str | None = None
-        self._settled, self._on, self._forked = False, None, fork_detector()
+        self._settled = False
+        self._on = None
+        self._forked = fork_detector()
         self._outer_job: Job | None = None
         renewer.add(lease)
 

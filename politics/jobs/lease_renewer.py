@@ -25,7 +25,8 @@ class JobLease:
     """
 
     def __init__(self, job: Claimed, until: float) -> None:
-        self.job, self.until = job, until
+        self.job = job
+        self.until = until
 
     @property
     def name(self) -> AttemptId:
@@ -42,8 +43,11 @@ class JobLeaseRenewer:
     """
 
     def __init__(self, table: JobTable, lease: float) -> None:
-        self._table, self._lease, self._now = table, lease, SystemClock().now
-        self._lock, self._stop = threading.Lock(), threading.Event()
+        self._table = table
+        self._lease = lease
+        self._now = SystemClock().now
+        self._lock = threading.Lock()
+        self._stop = threading.Event()
         self._held = weakref.WeakValueDictionary[AttemptId, JobLease]()
         self._log_throttle = LogThrottle(log, SystemClock())
         self._thread: threading.Thread | None = None
@@ -69,7 +73,8 @@ class JobLeaseRenewer:
         Raises:
             StoreUnavailable: the database is unreachable.
         """
-        leases, until = tuple(leases), self._now() + self._lease
+        leases = tuple(leases)
+        until = self._now() + self._lease
         with self._table.connect_deadline(self._lease / 3):
             renewed, lost = self._table.renew([lease.name for lease in leases])
         for lease in leases:

@@ -21,8 +21,11 @@ class ChangeNotifier:
     """Counts changes to a database, starting at the first call to `count`. Thread-safe."""
 
     def __init__(self, database: Database) -> None:
-        self._database, self._stop = database, threading.Event()
-        self._changed, self._count, self._listening = threading.Condition(), 0, False
+        self._database = database
+        self._stop = threading.Event()
+        self._changed = threading.Condition()
+        self._count = 0
+        self._listening = False
         self._thread: threading.Thread | None = None
 
     @property
@@ -49,7 +52,8 @@ class ChangeNotifier:
         self._broadcast(self._listening)
 
     def _listen(self) -> None:
-        clock, failures = SystemClock(), 0
+        clock = SystemClock()
+        failures = 0
         while not self._stop.is_set():
             try:
                 for _ in self._database.changes(self._stop):

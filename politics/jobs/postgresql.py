@@ -133,5 +133,6 @@ class PostgreSQLServer(DatabaseServer):
 
 def _timeout_settings(seconds: float) -> str:
     """Return settings that make the server time out before the client does, so that the outcome is known."""
-    lock_ms, statement_ms = LOCK_TIMEOUT_SECONDS * 1000, (seconds + 1) * 1000
+    lock_ms = LOCK_TIMEOUT_SECONDS * 1000
+    statement_ms = (seconds + 1) * 1000
     return f"SET LOCAL lock_timeout = {lock_ms:.0f}; SET LOCAL statement_timeout = {statement_ms:.0f}"

@@ -96,7 +96,11 @@ class Queue:
         backoff = to_seconds(backoff, "backoff", maximum=3600, error=BadJob)
         keep = to_seconds(keep, "keep", infinite=True, error=BadJob)
         check_number(retries, "retries", maximum=1000, error=BadJob)
-        self.name, self.lease, self.retries, self.backoff, self.keep = name, lease, retries, backoff, keep
+        self.name = name
+        self.lease = lease
+        self.retries = retries
+        self.backoff = backoff
+        self.keep = keep
         self.on_dead = on_dead
         self._database = url if isinstance(url, Database) else Database(url)
         self._now = SystemClock().now
@@ -179,7 +183,8 @@ class Queue:
         """
         if isinstance(data, str | bytes | Mapping):
             raise BadJob(f"put_many takes a list with one item per job, not a {type(data).__name__}. Use put")
-        same, when = {"priority": checked_priority(priority), "retries": self.retries}, checked_time(run_at)
+        same = {"priority": checked_priority(priority), "retries": self.retries}
+        when = checked_time(run_at)
         self._check_same_database(on)
         with tempfile.SpooledTemporaryFile(SPOOL_CHARS, "w+", encoding="ascii") as lines:
             # Consume `data` before starting the transaction, because it may be slow or raise.
@@ -216,14 +221,19 @@ class Queue:
 
     def _claim(self, timeout: float, before: Watermark | None = None) -> Job | None:
         """Implement `claim`. With `before`, claim only jobs that existed at that point, each at most once."""
-        table, end = self._job_table(), self._now() + timeout
-        notifier, count, failures, contended = self._process.get().notifier, None, 0, 0
+        table = self._job_table()
+        end = self._now() + timeout
+        notifier = self._process.get().notifier
+        count = None
+        failures = 0
+        contended = 0
         while not notifier.closed:
             try:
                 with table.connect_deadline(end - self._now()):
                     if job := self._take(table, before):
                         return job
-                    seconds, failures = self._settle_and_get_delay(table), 0
+                    seconds = self._settle_and_get_delay(table)
+                    failures = 0
                 # A job that is waiting but cannot be claimed is being claimed by another worker.
                 contended = contended + 1 if seconds <= 0 else 0
                 if contended > 1:
@@ -231,7 +241,8 @@ class Queue:
             except StoreUnavailable as error:
                 if self._now() >= end or (error.permanent and not self._database.worked):
                     raise
-                failures, contended = failures + 1, 0
+                failures = failures + 1
+                contended = 0
                 if failures == 1:
                     log.warning("%s: waiting for the database: %s", self.name, error)
                 seconds = backoff(failures, random.random(), first=0.1, longest=5.0)
@@ -267,7 +278,8 @@ class Queue:
 
     def _settle_if_due(self, table: JobTable) -> float:
         """Apply due transitions at most once a second. Return the current time."""
-        local, started_at = self._process.get(), self._now()
+        local = self._process.get()
+        started_at = self._now()
         if started_at < local.settle_at:
             return started_at
         # Always settle the first time: nothing else finds leases from before a reboot.

@@ -38,7 +38,8 @@ class _Pool:
     """One process's idle connections, each with the time of its last use, and the permits to use a connection."""
 
     def __init__(self, size: int) -> None:
-        self.idle, self.permits = deque[tuple[Connection, float]](), FairSemaphore(size)
+        self.idle = deque[tuple[Connection, float]]()
+        self.permits = FairSemaphore(size)
 
 
 class DatabaseServer(abc.ABC):
@@ -64,7 +65,8 @@ class DatabaseServer(abc.ABC):
     """Whether the URL selects a schema, which the user's own connections may not share."""
 
     def __init__(self, dialect: str, seconds: float, options: dict[str, str]) -> None:
-        self._connect_timeout, self._pool_size = seconds, int(options.pop("connections", DEFAULT_POOL_SIZE))
+        self._connect_timeout = seconds
+        self._pool_size = int(options.pop("connections", DEFAULT_POOL_SIZE))
         self._pool = ProcessLocal(functools.partial(_Pool, self._pool_size))
         # SQLAlchemy's pool would roll back returned connections, and log an error for dead ones. We close those.
         self._engine = create_engine(

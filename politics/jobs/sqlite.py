@@ -44,7 +44,8 @@ class SQLiteFile:
     """
 
     def __init__(self, path: Path, create: bool) -> None:
-        self.path, self._wal_path = path, f"{path}-wal"
+        self.path = path
+        self._wal_path = f"{path}-wal"
         uri = f"{path.as_uri()}?mode={'rwc' if create else 'rw'}"
         self._engine = create_engine(
             URL.create("sqlite", database=str(path)),
@@ -163,14 +164,16 @@ class SQLiteFile:
         This polls the WAL's mtime, which is ten times cheaper than `PRAGMA data_version`. The mtime has a resolution of
         up to 10 ms, so each change yields two extra times to catch writes with the same timestamp.
         """
-        last, yields_left = object(), 0
+        last = object()
+        yields_left = 0
         while not stop.is_set():
             try:
                 found: object = os.stat(self._wal_path).st_mtime_ns
             except FileNotFoundError:
                 found = None
             if found != last:
-                last, yields_left = found, 3
+                last = found
+                yields_left = 3
             if yields_left:
                 yields_left -= 1
                 yield

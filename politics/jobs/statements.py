@@ -83,7 +83,8 @@ class Change:
         whole = whole.returning(*columns) if columns else whole
         self.whole = whole if listed else Prepared(whole)
         these = key.in_(bindparam("these", expanding=True))
-        self._which, self._change = which, change.where(these)
+        self._which = which
+        self._change = change.where(these)
         self._rows = select(*columns).where(these) if columns else None
 
     def run(self, connection: Connection, values: Mapping[str, Any]) -> Any:

@@ -130,9 +130,14 @@ class JobTable:
     """The state transitions of one queue's jobs. Every method raises the same errors as `Database.run`."""
 
     def __init__(self, database: Database, queue: str) -> None:
-        self._database, self.queue, self._idle = database, queue, True
-        self._skipped_prefixes, self._skip_lock, self._now = dict[str, float](), threading.Lock(), SystemClock().now
-        self._cursor, self.connect_deadline = ScanCursor(), database.connect_deadline
+        self._database = database
+        self.queue = queue
+        self._idle = True
+        self._skipped_prefixes = dict[str, float]()
+        self._skip_lock = threading.Lock()
+        self._now = SystemClock().now
+        self._cursor = ScanCursor()
+        self.connect_deadline = database.connect_deadline
         self._in_queue = c.queue == queue
         self._running = and_(self._in_queue, c.state == JobState.RUNNING.sql)
         self._prepare_putting()
@@ -156,7 +161,8 @@ class JobTable:
 
     def _prepare_claiming(self) -> Select[tuple[int]]:
         """Build the statements that claim and renew jobs. Return the query for the first waiting job."""
-        now, steady = self._database.now, self._database.steady
+        now = self._database.now
+        steady = self._database.steady
         paused = exists().where(queues.c.name == self.queue, queues.c.paused)
         left = (func.substr(c.data, 1, len(prefix)) != prefix for prefix in self._skipped_prefixes)
         waiting = select(c.id).where(self._in_queue, c.state == JobState.WAITING.sql, ~paused, *left)
@@ -193,7 +199,8 @@ class JobTable:
 
     def _prepare_ending(self) -> None:
         """Build the statements that a worker runs on a job that it holds."""
-        now, message = self._database.now, bindparam("message", type_=Text)
+        now = self._database.now
+        message = bindparam("message", type_=Text)
         owned = and_(self._running, c.id == bindparam("job"), c.attempt == bindparam("its_attempt"))
         end = update(jobs).where(owned).values(ended_at=now)
         done = {"state": JobState.DONE.sql, "until": now + SECONDS, "result": message}
@@ -212,7 +219,8 @@ class JobTable:
 
     def _prepare_settling(self, first: Select[tuple[int]]) -> None:
         """Build the statements that apply time-based transitions, and the query for the next one."""
-        now, steady = self._database.now, self._database.steady
+        now = self._database.now
+        steady = self._database.steady
         expired = and_(self._running, c.until <= steady)
         if not self._database.on_server:  # a lease that starts in the future predates a reboot: see `Database`
             expired = and_(self._running, or_(c.until <= steady, c.until - c.lease > steady))

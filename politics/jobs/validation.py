@@ -79,7 +79,8 @@ def sanitize_error(error: str) -> str:
     A long error is truncated by dropping the start of the traceback and the end of the message.
     """
     if len(error) > MAX_ERROR_CHARS:
-        at, half = _message_offset(error), MAX_ERROR_CHARS // 2
+        at = _message_offset(error)
+        half = MAX_ERROR_CHARS // 2
         end = error[max(0, at - half) : at].partition("\n")[2]
         error = (error[:at] if at <= half else f"{TRACEBACK}  ...\n{end}") + error[at : at + half]
     return mask_passwords(error).replace("\0", "\\0").encode(errors="backslashreplace").decode()

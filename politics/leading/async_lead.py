@@ -35,7 +35,8 @@ class AsyncTerm:
     """The leadership held inside `async with lead(...)`. Synchronous members are thread-safe."""
 
     def __init__(self, lead: LeaseTerm, lost: asyncio.Event) -> None:
-        self._lease, self._lost_event = lead, lost
+        self._lease = lead
+        self._lost_event = lost
         self.name = lead.name
         self.fence = lead.fence
         """The fencing token, which increases with every term. Downstream systems should reject smaller ones."""
@@ -267,10 +268,12 @@ async def work_while_leading(
     """
     require_async(name, work)
     job = accepting_term(work, "term")
-    failures, poll = 0, LeasePolicy(ttl=options.get("lease_ttl", 10.0)).poll
+    failures = 0
+    poll = LeasePolicy(ttl=options.get("lease_ttl", 10.0)).poll
     streak = FailureStreak(SystemClock())
     while True:
-        leading, stopped = lead(name, **options), None
+        leading = lead(name, **options)
+        stopped = None
         leading._leader_loop.streak = streak  # each term has a new loop
         try:
             async with leading as term:
@@ -281,7 +284,8 @@ async def work_while_leading(
                     if isinstance(error, Exception):  # before the release, which writes the streak
                         streak.end(classify(error, stopped=stopped))
                     raise
-                stopped, failures = True, 0
+                stopped = True
+                failures = 0
                 await term.wait_lost()
         except BaseException as exc:
             task = asyncio.current_task()

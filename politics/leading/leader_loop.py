@@ -79,7 +79,8 @@ class LeaderLoop(LeaseRun):
     """
 
     # Unused, but public in released versions.
-    work, job_label = "what runs", "the job"
+    work = "what runs"
+    job_label = "the job"
     unfinished = property(is_unfinished)
 
     def __init__(
@@ -98,8 +99,12 @@ class LeaderLoop(LeaseRun):
         check_number(grace, "grace", maximum=threading.TIMEOUT_MAX)
         super().__init__(check_name(name), grace, SystemClock())
         self.policy = LeasePolicy(ttl=options.pop("lease_ttl", 10.0), fast_failover=options.pop("fast_failover", False))
-        self._govern, self._planner, self._ended, self._options = govern, plan, ended, options
-        self._failures, self._limit = 0, check_time_limit(time_limit)
+        self._govern = govern
+        self._planner = plan
+        self._ended = ended
+        self._options = options
+        self._failures = 0
+        self._limit = check_time_limit(time_limit)
         self.streak = FailureStreak(self._clock)
         """The job's failures. A custom `plan` records them by passing its note through `streak.around`."""
         self.store = ""

@@ -72,7 +72,8 @@ def encode_address(key: str, address: str) -> dict[str, str]:
 
 def decode_address(note: Mapping[str, Any], key: str) -> str:
     """Return the address in a record's metadata, or an empty string."""
-    address, others = note.get(key), note.get(EXTRA_HOSTS_KEY)
+    address = note.get(key)
+    others = note.get(EXTRA_HOSTS_KEY)
     if not isinstance(address, str):
         return ""
     if isinstance(others, str) and others:

@@ -39,7 +39,8 @@ class LivenessConnection:
     """
 
     def __init__(self, location: ServerLocation, stream: RemoteStream) -> None:
-        self.location, self.stream = location, stream
+        self.location = location
+        self.stream = stream
         self.failed = False
         """Whether a call failed while this connection was open."""
 
@@ -48,7 +49,9 @@ class SharedClient:
     """Calls a shared object wherever it is served. Thread-safe."""
 
     def __init__(self, name: str, client: Client, policy: LeasePolicy) -> None:
-        self._name, self._client, self._policy = name, client, policy
+        self._name = name
+        self._client = client
+        self._policy = policy
         self._now = SystemClock().now
         self._changed = threading.Condition()
         self._location: ServerLocation | None = None
@@ -87,7 +90,8 @@ class SharedClient:
         """Disconnect, and make waiting and future calls raise `failure`."""
         with self._changed:
             self._failure = self._failure or failure
-            connection, self._connection = self._connection, None
+            connection = self._connection
+            self._connection = None
             self._changed.notify_all()
         if connection:
             connection.stream.close()
@@ -98,7 +102,8 @@ class SharedClient:
         threading.Thread(target=self._stay_connected, name=f"politics-{self._name}-calls", daemon=True).start()
 
     def _stay_connected(self) -> None:
-        tried, failures = None, 0
+        tried = None
+        failures = 0
         while location := self._next_location(tried, failures):
             self._connect_error = self._connect_error if location == tried else ""
             tried, failures = location, failures + 1 if location == tried else 1

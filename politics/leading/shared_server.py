@@ -27,7 +27,9 @@ class ServingTerm:
     """
 
     def __init__(self, term: LeaseTerm, target: Any, object_id: str) -> None:
-        self._term, self._target, self._id = term, target, object_id
+        self._term = term
+        self._target = target
+        self._id = object_id
         self._changed = threading.Condition()
         self._running = 0
         self._clients: set[ClientStream] = set()
@@ -104,7 +106,8 @@ class ClientStream(Stream):
     """A connected client. The kernel closes its connection if it dies."""
 
     def __init__(self, serving: ServingTerm) -> None:
-        self._serving, self._closed = serving, threading.Event()
+        self._serving = serving
+        self._closed = threading.Event()
 
     def next_batch(self) -> None:
         """Block until the client leaves or the term ends."""

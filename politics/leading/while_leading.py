@@ -69,8 +69,12 @@ class WhileLeading:
         **options: Unpack[Options],
     ) -> None:
         check_plain_callables(repr(name), [("start", start), ("stop", stop)])
-        self._name, self._start_service, self._stop_service, self._options = name, start, stop, options
-        self._grace, self._limit = total_seconds(grace, "grace"), total_seconds(time_limit, "time_limit")
+        self._name = name
+        self._start_service = start
+        self._stop_service = stop
+        self._options = options
+        self._grace = total_seconds(grace, "grace")
+        self._limit = total_seconds(time_limit, "time_limit")
         self._leader_loop = self._new_leader_loop()
 
     def _new_leader_loop(self) -> LeaderLoop:
@@ -124,9 +128,14 @@ class WhileLeading:
 
     def _run_service(self, term: LeaseTerm) -> None:
         """Start the service. A second thread stops it, because `start` may block."""
-        margin, errors, clock = self._leader_loop.policy.ttl / 3, list[BaseException](), SystemClock()
-        returned, started_at = threading.Event(), clock.now()
-        state_lock, failed, stopping = threading.Lock(), False, False
+        margin = self._leader_loop.policy.ttl / 3
+        errors = list[BaseException]()
+        clock = SystemClock()
+        returned = threading.Event()
+        started_at = clock.now()
+        state_lock = threading.Lock()
+        failed = False
+        stopping = False
 
         def stop_in_time() -> None:
             nonlocal stopping

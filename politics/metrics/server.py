@@ -125,7 +125,8 @@ def serve(metrics: Any, *args: Any, **options: Any) -> AbstractContextManager[in
     if isinstance(metrics, Metrics):
         text = "serve(metrics, port, healthy) is deprecated. Use serve([metrics], host, port, healthy)"
         warnings.warn(text, DeprecationWarning, stacklevel=2)
-        metrics, args = [metrics], ("0.0.0.0", *args)
+        metrics = [metrics]
+        args = ("0.0.0.0", *args)
     return _serve(metrics, *args, **options)
 
 

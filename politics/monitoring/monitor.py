@@ -69,7 +69,8 @@ class Monitor:
             remove_abandoned_files()
         except OSError as exc:
             raise BadPolicy(f"Monitor needs a temporary directory: {exc}. Set $TMPDIR to a writable one") from exc
-        self._workers, self._lock = workers, ProcessLocal(threading.Lock)
+        self._workers = workers
+        self._lock = ProcessLocal(threading.Lock)
         self._publishers = ProcessLocal(dict[int, _Publisher])
         """The publisher of each worker's latest run, by the worker's `id`."""
         for worker in workers:
@@ -120,7 +121,8 @@ class Monitor:
 
     def _publisher_of(self, worker: Runnable) -> "_Publisher | None":
         """Return the publisher of a worker's run, starting it if necessary. None if the worker is not running here."""
-        run, publishers = run_of(worker), self._publishers.get()
+        run = run_of(worker)
+        publishers = self._publishers.get()
         if run is None:
             return None
         with self._lock.get():
@@ -157,14 +159,17 @@ class _Publisher:
     """Computes the metrics of one run, and shares them from a background thread until the run has finished."""
 
     def __init__(self, worker: Runnable, run: Run, shared: SharedSamples) -> None:
-        self.run, self.id, self._shared = run, os.urandom(8).hex(), shared
+        self.run = run
+        self.id = os.urandom(8).hex()
+        self._shared = shared
         families = MetricFamilies()
         for name in leases_of(worker):
             Metrics(name, families, report=functools.partial(local_report, worker, name))
         self._by_lease = families.groups
         self._store_check = StoreCheck(dict.fromkeys(self._by_lease, store_of(worker)), self._by_lease.values())
         self._published: Samples = {}
-        self._changed, self._finished = False, threading.Event()
+        self._changed = False
+        self._finished = threading.Event()
         self._thread = threading.Thread(target=self._publish_until_finished, name="politics-metrics", daemon=True)
         self._thread.start()
         self._store_check.start()
@@ -190,7 +195,8 @@ class _Publisher:
         join_thread(self._thread, 2 * BUSY_TIMEOUT_SECONDS)
 
     def _publish_until_finished(self) -> None:
-        problems, last = LogThrottle(log, SystemClock()), False
+        problems = LogThrottle(log, SystemClock())
+        last = False
         while True:
             try:
                 self._publish(last)
@@ -204,7 +210,8 @@ class _Publisher:
             last = self._finished.wait(PUBLISH_SECONDS) or not self.run.alive
 
     def _publish(self, last: bool) -> None:
-        changed, self._changed = self._changed, False
+        changed = self._changed
+        self._changed = False
         counts = self._published
         if changed:  # there are ten times as many counters as gauges
             samples = (sample for metrics in self._by_lease.values() for sample in metrics.counters())

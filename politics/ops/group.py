@@ -38,7 +38,8 @@ class Group:
 
     def __init__(self, name: str, *, store: str | Register | None = None, servers: Sequence[str] | None = None) -> None:
         self.name = check_name(name)
-        self._store, self._servers = store, servers
+        self._store = store
+        self._servers = servers
         if store is not None or servers is not None:
             self._open_store()  # validates the settings
 

@@ -66,9 +66,13 @@ class TriggeredRun:
         """What the last `poll` found, in words."""
         self.has_started = False
         """Whether a `poll` has found that the run started."""
-        self._register, self._group, self._id, self._backfill = register, group, trigger_id, backfill
+        self._register = register
+        self._group = group
+        self._id = trigger_id
+        self._backfill = backfill
         self._clock = SystemClock()
-        self._slow_at, self._history_due_at = self._clock.now() + SLOW_START_SECONDS, math.inf
+        self._slow_at = self._clock.now() + SLOW_START_SECONDS
+        self._history_due_at = math.inf
         self._run: int | None = None
         """The slot number or the tick's `at`, once a record has shown the run."""
         self._earlier_success: int | None = None
@@ -83,7 +87,8 @@ class TriggeredRun:
             TimeoutError: it has not ended within `timeout`. It is not canceled.
             StoreUnavailable: the store was unreachable when `timeout` passed.
         """
-        clock, never = self._clock, threading.Event()
+        clock = self._clock
+        never = threading.Event()
         end = math.inf if timeout is None else clock.now() + to_seconds(timeout, "timeout")
         through_outages = retrying(
             clock,
@@ -125,7 +130,8 @@ class TriggeredRun:
         if slot.number != self._run:
             return self._check_history()
         if not slot.done:
-            work, self._earlier_success = ticks.RUNNING, slot.succeeded
+            work = ticks.RUNNING
+            self._earlier_success = slot.succeeded
         elif slot.failures.count:
             work = ticks.FAILED
         else:  # a slot that was given up or canceled is done too, but records no new success
@@ -151,7 +157,8 @@ class TriggeredRun:
         if self._backfill is not None or backfill is not None:
             self._recorded = TriggerResult(UNKNOWN, REPLACED_TRIGGER)
             return self._check_history()
-        self.progress, self._id = "another trigger was sent since: the job runs once for both", other
+        self.progress = "another trigger was sent since: the job runs once for both"
+        self._id = other
         return None
 
     def _check_pending(self, record: Record, scheduler: str = "") -> TriggerResult | None:
@@ -183,7 +190,8 @@ class TriggeredRun:
         if not is_last and self._clock.now() < self._history_due_at:
             return None
         if last and (is_last or self._recorded.outcome == UNKNOWN):
-            result, worker = TriggerResult(last.outcome, last.error), f"{last.host}:{last.pid} (fence {last.fence})"
+            result = TriggerResult(last.outcome, last.error)
+            worker = f"{last.host}:{last.pid} (fence {last.fence})"
             label = format_instant(last.iteration or 0) if last.tick else f"iteration {last.iteration}"
             ending = "failed" if last.outcome == FAILED else "was interrupted"
             self.progress = f"{worker} finished it as {label}"

@@ -79,7 +79,8 @@ class PeerDirectory:
     def __init__(self) -> None:
         self.forked = fork_detector()
         self.members: tuple[AnnouncedMember, ...] = ()
-        self.mdns_peers, self.store_peers = DiscoveredPeers(), DiscoveredPeers()
+        self.mdns_peers = DiscoveredPeers()
+        self.store_peers = DiscoveredPeers()
         self._participants: dict[AnnouncedMember, tuple[Board, BoardParticipant]] = {}
         self.wake = threading.Event()
         self.watchers = set[threading.Event]()  # set when a peer of any member joins or leaves over mDNS
@@ -120,7 +121,8 @@ class PeerDirectory:
                 thread = threading.Thread(target=self._run, args=(self.mdns_peers,), name="politics-peers", daemon=True)
                 try:
                     thread.start()
-                    self._thread, self._serving = thread, True
+                    self._thread = thread
+                    self._serving = True
                 except RuntimeError as exc:
                     self._log_unavailable(MulticastUnavailable(str(exc)))
         self.wake.set()
@@ -152,9 +154,11 @@ class PeerDirectory:
         """Withdraw all members and wait briefly for the goodbyes. Runs at exit, and does nothing in a forked child."""
         if self.forked():
             return
-        thread, self.members = self._thread, ()
+        thread = self._thread
+        self.members = ()
         self.wake.set()
-        participants, self._participants = [*self._participants.values()], {}
+        participants = [*self._participants.values()]
+        self._participants = {}
         for board, participant in participants:
             board.leave(participant)
         for board, participant in dict(participants).items():
@@ -273,8 +277,10 @@ def listening(register: Register | None = None) -> Iterator[Callable[[], list[Pe
     Raises:
         MulticastUnavailable: this host has no multicast, and there is no network store to fall back on.
     """
-    mdns_peers, store_peers = DiscoveredPeers(), DiscoveredPeers()
-    changed, clock = threading.Event(), SystemClock()
+    mdns_peers = DiscoveredPeers()
+    store_peers = DiscoveredPeers()
+    changed = threading.Event()
+    clock = SystemClock()
     last: float | None = None
 
     def on_sighting(change: Change, sighting: Sighting) -> None:
@@ -292,7 +298,8 @@ def listening(register: Register | None = None) -> Iterator[Callable[[], list[Pe
             participant = BoardParticipant(ANNOUNCEMENT_KIND, register, dict, on_store_announcement, haste=False)
             board = join(participant, heartbeat())
             stack.callback(board.leave, participant, GOODBYE_TIMEOUT_SECONDS)
-        started, waited = now(), False
+        started = now()
+        waited = False
         try:
             beacon = stack.enter_context(Beacon(interfaces(), period=heartbeat()))
             started = now()  # don't count the time spent opening sockets

@@ -77,14 +77,21 @@ class Membership:
     _peer_type = Peer
 
     def __init__(self, candidate: Candidate, register: Register, *, closes: bool = False, schedule: str = "") -> None:
-        self.candidate, self.group = candidate, candidate.name
-        self.register, self.closes, self.has_left = register, closes, False
-        self.store_url, self.prefix = safe_url(public_url(register)), prefix_of(register)
+        self.candidate = candidate
+        self.group = candidate.name
+        self.register = register
+        self.closes = closes
+        self.has_left = False
+        self.store_url = safe_url(public_url(register))
+        self.prefix = prefix_of(register)
         self.timing = timing_of(schedule, candidate.policy.ttl)
         self._compare_at = now() + COMPARE_AFTER_HEARTBEATS * heartbeat()
         self.term: LeaseTerm | None = None
-        self.identity, self.checked_at = "", 0.0
-        self.nudged_at, self.nudge_at, self.settled_at = 0.0, math.inf, math.inf
+        self.identity = ""
+        self.checked_at = 0.0
+        self.nudged_at = 0.0
+        self.nudge_at = math.inf
+        self.settled_at = math.inf
         self.resignation_at = math.inf
         self.beacon: Beacon | None = None
         self.announcement: Announcement | None = None
@@ -298,7 +305,8 @@ class Membership:
         processes on a host, which then compete with the new leader for CPU. With 200 workers on two busy cores, the
         delay halves the median handover time.
         """
-        directory, poll = self._directory(), self.candidate.policy.poll
+        directory = self._directory()
+        poll = self.candidate.policy.poll
         if not directory or not polls_suffice(directory.mdns_peers.count(self.group, self.prefix), poll):
             return False
         if self.resignation_at == math.inf:

@@ -145,7 +145,8 @@ def safe_url(url: str) -> str:
 
 def changes(before: Sequence[Peer], after: Sequence[Peer]) -> list[tuple[PeerChange, Peer]]:
     """Return the peers that left, then the peers that joined. A change of leadership is neither."""
-    old, new = {peer.id for peer in before}, {peer.id for peer in after}
+    old = {peer.id for peer in before}
+    new = {peer.id for peer in after}
     left: list[tuple[PeerChange, Peer]] = [("left", peer) for peer in before if peer.id not in new]
     return left + [("joined", peer) for peer in after if peer.id not in old]
 

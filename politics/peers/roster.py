@@ -17,7 +17,8 @@ class RosterReader:
     """
 
     def __init__(self, register: Register) -> None:
-        self._register, self._failed_at = register, uptime()
+        self._register = register
+        self._failed_at = uptime()
         self._reader = BoardReader(BoardWriter(heartbeat()))
 
     def read(self) -> list[Peer]:

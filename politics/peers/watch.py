@@ -19,14 +19,17 @@ def watch(peers: Callable[[], tuple[Peer, ...]], callback: Callable[[PeerChange,
 
     The thread polls once per heartbeat for peers in the store. An mDNS announcement wakes it early.
     """
-    directory, period = process_directory(), heartbeat()
-    wake, cancelled = threading.Event(), threading.Event()
+    directory = process_directory()
+    period = heartbeat()
+    wake = threading.Event()
+    cancelled = threading.Event()
 
     def run() -> None:
         known: tuple[Peer, ...] = ()
         while not cancelled.is_set():
             wake.clear()
-            before, known = known, peers()
+            before = known
+            known = peers()
             for change, peer in changes(before, known):
                 try:
                     if not cancelled.is_set():

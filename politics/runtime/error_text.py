@@ -69,7 +69,8 @@ def summarize(error: BaseException) -> str:
         if (cause := implied if root.__cause__ is None else root.__cause__) is None:
             break
         root = _first_member(cause)
-    line, root_line = _headline(error), _headline(root)
+    line = _headline(error)
+    root_line = _headline(root)
     return line if (root_line.partition(": ")[2] or root_line) in line else f"{line} (caused by {root_line})"
 
 
@@ -109,7 +110,9 @@ def _mask_userinfo(word: str) -> str:
 
 def shorten(line: str, max_bytes: int) -> str:
     """Replace the middle of a line with `…` so that it fits `max_bytes` of JSON. The cause is often at its end."""
-    keep, short = min(len(line), max_bytes) // 2, line
+    keep = min(len(line), max_bytes) // 2
+    short = line
     while len(short) >= max_bytes or len(json.dumps(short)) > max_bytes:
-        short, keep = f"{line[:keep]}…{line[len(line) - keep :]}", keep - 1
+        short = f"{line[:keep]}…{line[len(line) - keep :]}"
+        keep = keep - 1
     return short

@@ -51,12 +51,16 @@ class LeaseWatch:
 
     def mark_abandoned(self) -> None:
         """Note that the lease was released while its job is still running, and resume watching it."""
-        self.lead, self.abandoned, self.changed = None, True, True
+        self.lead = None
+        self.abandoned = True
+        self.changed = True
         self.candidate = self._make_candidate()
 
     def end(self) -> None:
         """Note that the job has returned and the lease has been released."""
-        self.lead, self.abandoned, self.changed = None, False, True
+        self.lead = None
+        self.abandoned = False
+        self.changed = True
 
 
 W = TypeVar("W", bound=LeaseWatch)
@@ -69,10 +73,14 @@ class PolledStore(Generic[W]):
     """A store, or one of its servers, and the leases that it holds."""
 
     def __init__(self, register: Register, watches: list[W], clock: Clock, outage: OutageTracker) -> None:
-        self.register, self.watches, self.outage = register, watches, outage
+        self.register = register
+        self.watches = watches
+        self.outage = outage
         self.next_poll_at = 0.0
         """When to poll next, on the run's clock."""
-        self._clock, self._resign_lock, self._unreachable_until = clock, threading.Lock(), 0.0
+        self._clock = clock
+        self._resign_lock = threading.Lock()
+        self._unreachable_until = 0.0
 
     def poll_versions(self) -> bool:
         """Find the changed records with one request. Return whether there was anything to poll.
@@ -135,7 +143,8 @@ class MultiLeaseRun(Run, Generic[W]):
         super().__init__(group, grace, clock, lambda lease: self._store_of[lease.name].resign(lease))
         self._policy = policy
         self._poll_interval = max(poll_interval, getattr(adapter_of(register), "min_poll_seconds", 0.0))
-        self._on_event, self._rng = on_event, rng
+        self._on_event = on_event
+        self._rng = rng
         by_server: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
         for watch in watches:
             server = register.shard(watch.name)
@@ -222,7 +231,8 @@ class MultiLeaseRun(Run, Generic[W]):
     def _visit(self, store: PolledStore[W]) -> float:
         """Poll a store if that is due, and act on the changes. Return the seconds until the next visit."""
         try:
-            now, asked = self._clock.now(), False
+            now = self._clock.now()
+            asked = False
             if poll_due := now >= store.next_poll_at:
                 asked = store.poll_versions()
                 store.next_poll_at = now + self._poll_interval

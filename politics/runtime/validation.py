@@ -242,7 +242,8 @@ def _warn_if_class_redefined(worker: Any) -> None:
 
     Streamlit reruns its script on every click, and people rerun notebook cells. The old worker keeps winning elections.
     """
-    cls, identity = type(worker), attrgetter("__class__.__module__", "__class__.__qualname__", "group")
+    cls = type(worker)
+    identity = attrgetter("__class__.__module__", "__class__.__qualname__", "group")
     started = [ref() for ref in _started.valuerefs()]  # `values()` fails if another thread starts a worker
     others = [other for other in started if other and other.running and type(other) is not cls]
     if any(identity(other) == identity(worker) for other in others):

@@ -82,7 +82,8 @@ def groups_of(read_record: RecordReader, names: Iterable[str]) -> set[str]:
     Raises:
         StoreUnavailable: the store is unreachable.
     """
-    known, found = dict[str, bool](), set[str]()
+    known = dict[str, bool]()
+    found = set[str]()
     for name in names:
         group, _, shard = name.rpartition("/")
         if shard.isdecimal() and group and group not in known:

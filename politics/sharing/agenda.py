@@ -59,7 +59,9 @@ class ItemMetadata:
         must_wait: bool = False,
         has_failed: bool = False,
     ) -> None:
-        self._inner, self._address, self._size = inner, address, size
+        self._inner = inner
+        self._address = address
+        self._size = size
         self.start, self.lost = progress, lost
         """The progress when this leader started the round, and whether the latest assignments may be unknown."""
         self.must_wait = must_wait
@@ -129,7 +131,8 @@ class ItemAgenda:
         remembers: Callable[[], bool],
         on_leader: Callable[[CoordinatorInfo], object],
     ) -> None:
-        self.keeps_lease, self.unit = inner.keeps_lease, inner.unit
+        self.keeps_lease = inner.keeps_lease
+        self.unit = inner.unit
         self._inner = inner
         self._size = size
         self._address = address

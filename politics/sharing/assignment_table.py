@@ -124,18 +124,24 @@ class AssignmentTable:
         reassign: bool = True,
         max_crashes: float = math.inf,
     ) -> None:
-        self.size, self.sessions = size, dict[str, Session]()
+        self.size = size
+        self.sessions = dict[str, Session]()
         self.returns: list[ReturnedItem] = []
         """Items that came back unfinished. The reader clears the list."""
         self.error = ""
         """Why the first item that counts as done without having succeeded has failed. Empty if there is none."""
         self._last_errors: dict[int, str] = {}
         """The last error of each item that has failed and will be reassigned."""
-        self.fence, self._timeout, self._reassign = fence, timeout, reassign
-        self._mark, self._done, self._assigned = progress.mark, progress.done, progress.assigned
+        self.fence = fence
+        self._timeout = timeout
+        self._reassign = reassign
+        self._mark = progress.mark
+        self._done = progress.done
+        self._assigned = progress.assigned
         self._free: dict[int, Availability] = {}
         self._failures: dict[int, int] = {}
-        self._crash_counts, self._max_crashes = Counter[int](), max_crashes
+        self._crash_counts = Counter[int]()
+        self._max_crashes = max_crashes
         self._in_doubt = dict.fromkeys(set(progress.unfinished()) - set(progress.free), False)
         """The items in doubt. True if a consumer reported the item as done without claiming it."""
         self._claim_deadline = now + timeout

@@ -45,7 +45,8 @@ def query_coordinator(note: Mapping[str, Any], within: float) -> dict[str, Any] 
         note: the metadata of the leader's record.
         within: the timeout in seconds; 0 skips the query.
     """
-    progress, address = decode_progress(note.get(PROGRESS_KEY)), decode_address(note, COORDINATOR_KEY)
+    progress = decode_progress(note.get(PROGRESS_KEY))
+    address = decode_address(note, COORDINATOR_KEY)
     if progress is None or not address:
         return None
     if within:
@@ -69,7 +70,8 @@ class Network(LeaseServer):
 
     def __init__(self, endpoint: Endpoint, clock: Clock, policy: LeasePolicy) -> None:
         super().__init__(policy)
-        self._clock, self._policy = clock, policy
+        self._clock = clock
+        self._policy = policy
         self.serve(endpoint)
 
     def connect(self, address: str) -> RemoteConnection:
@@ -91,8 +93,11 @@ class RemoteConnection:
             self._address = Address.parse(address)
         self._session_proof = SessionLease(clock, session_validity_seconds(policy))
         self.proof: Proof = self._session_proof
-        self._client, self._clock, self._timeout = client, clock, policy.renew_every
-        self._consumer, self._session_number = "", 0
+        self._client = client
+        self._clock = clock
+        self._timeout = policy.renew_every
+        self._consumer = ""
+        self._session_number = 0
         self._stream: RemoteStream | None = None
         self._call: Call | None = None
         self._cancelled = False
@@ -101,7 +106,9 @@ class RemoteConnection:
         self, consumer: str, session_number: int, round_number: int, claims: Mapping[int, int]
     ) -> tuple[int, int, list[int]]:
         """See `Connection.join`."""
-        requested_at, self._consumer, self._session_number = self._clock.now(), consumer, session_number
+        requested_at = self._clock.now()
+        self._consumer = consumer
+        self._session_number = session_number
         with coordinator_request():
             arguments = [consumer, worker_name(), round_number, [*map(list, claims.items())], session_number]
             self._stream = self._client.stream(self._address, "join", arguments, within=self._timeout)
@@ -153,7 +160,9 @@ class LocalConnection:
 
     def __init__(self, coordinator: Coordinator) -> None:
         self.proof: Proof = coordinator.lease_term
-        self._coordinator, self._consumer, self._session_number = coordinator, "", 0
+        self._coordinator = coordinator
+        self._consumer = ""
+        self._session_number = 0
         self._session: Session | None = None
         self._cancelled = False
 
@@ -161,7 +170,8 @@ class LocalConnection:
         self, consumer: str, session_number: int, round_number: int, claims: Mapping[int, int]
     ) -> tuple[int, int, list[int]]:
         """See `Connection.join`."""
-        self._consumer, self._session_number = consumer, session_number
+        self._consumer = consumer
+        self._session_number = session_number
         with coordinator_request():
             self._session, held = self._coordinator.join(consumer, worker_name(), round_number, claims, session_number)
             return self._coordinator.lease_term.fence, self._coordinator.round, held

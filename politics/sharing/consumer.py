@@ -135,7 +135,11 @@ class Consumer:
         once: bool = False,
     ) -> None:
         self.id = secrets.token_urlsafe(12)
-        self._name, self._connect, self._policy, self._clock, self._rng = name, connect, policy, clock, rng
+        self._name = name
+        self._connect = connect
+        self._policy = policy
+        self._clock = clock
+        self._rng = rng
         self._lock = threading.Lock()  # never held while blocking
         self._wakeup, self._ready = threading.Event(), threading.Event()  # wake `keep_session` and `take`
         self._info = CoordinatorInfo("", 0, -1)
@@ -143,12 +147,18 @@ class Consumer:
         self._previous: Connection | None = None  # kept open until replaced, because closing it ends the session
         self._items: dict[int, ItemTerm] = {}  # held, or finished but not yet reported
         self._queued: deque[ItemTerm] = deque()  # held but not started
-        self._max_batch, self._once, self._batch_started_at = max_batch, once, clock.now()
+        self._max_batch = max_batch
+        self._once = once
+        self._batch_started_at = clock.now()
         self._batch_size = 0  # size of the last batch
-        self._round, self._session_number = -1, 0
-        self._failures, self._failing_since, self._retry_at = 0, 0.0, 0.0
+        self._round = -1
+        self._session_number = 0
+        self._failures = 0
+        self._failing_since = 0.0
+        self._retry_at = 0.0
         self._outage_log = LogThrottle(log, clock)
-        self._stop_reason, self._closed = "", False
+        self._stop_reason = ""
+        self._closed = False
 
     def follow(self, info: CoordinatorInfo) -> None:
         """Follow the coordinator in a lease record.
@@ -160,12 +170,16 @@ class Consumer:
             if not info.is_later(self._info):
                 known = self._info.address
                 if info.fence == self._info.fence and known and info.address not in ("", known):
-                    self._info, self._retry_at = self._info._replace(address=info.address), 0.0
+                    self._info = self._info._replace(address=info.address)
+                    self._retry_at = 0.0
                     self._connection, self._previous = None, self._connection or self._previous
                     self._wakeup.set()
                 return
-            self._info, self._retry_at = info, 0.0
-            connections, self._connection, self._previous = [self._connection, self._previous], None, None
+            self._info = info
+            self._retry_at = 0.0
+            connections = [self._connection, self._previous]
+            self._connection = None
+            self._previous = None
         for connection in connections:
             if connection:
                 connection.close()
@@ -228,7 +242,8 @@ class Consumer:
             if self._connection is not connection:
                 return  # that session is gone, and the new one did not claim these items
             if assignments is None:
-                self._info, self._connection = self._info._replace(address=""), None
+                self._info = self._info._replace(address="")
+                self._connection = None
             for assignment in assignments or ():
                 item = self._items[assignment.number] = ItemTerm(assignment, self._round, connection.proof, self._clock)
                 self._queued.append(item)
@@ -240,7 +255,8 @@ class Consumer:
 
     def _release_unstarted(self) -> list[ItemTerm]:
         """Give up the unstarted items and return them. The caller holds the lock."""
-        waiting, self._queued = [*self._queued], deque()
+        waiting = [*self._queued]
+        self._queued = deque()
         for item in waiting:
             item.outcome = ItemOutcome.UNTOUCHED
         return waiting
@@ -326,8 +342,11 @@ class Consumer:
                         item.drop("somebody else may have it")
                     elif item.held:
                         item.proof = connection.proof
-                obsolete, self._previous, self._connection = self._previous, None, connection
-                self._info, self._round = joined, current
+                obsolete = self._previous
+                self._previous = None
+                self._connection = connection
+                self._info = joined
+                self._round = current
         if obsolete:
             obsolete.close()
         self._ready.set()

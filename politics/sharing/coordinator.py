@@ -79,9 +79,14 @@ class Coordinator:
         clock: Clock,
         on_returned: Callable[[list[ReturnedItem]], object],
     ) -> None:
-        self.round, self.lease_term = round_number, lease_term
-        self._table, self._own, self._write_record, self._clock = table, own, record, clock
-        self._on_returned, self._works = on_returned, works
+        self.round = round_number
+        self.lease_term = lease_term
+        self._table = table
+        self._own = own
+        self._write_record = record
+        self._clock = clock
+        self._on_returned = on_returned
+        self._works = works
         self._lock = new_lock()  # guards the table; never held while blocking
         self._recording = new_lock()  # serializes writes of the record
         self._changes = self._recorded = 0
@@ -351,7 +356,9 @@ class SessionStream(Stream):
     """
 
     def __init__(self, coordinator: Coordinator, *join_arguments: Any) -> None:
-        self._coordinator, self._consumer, self._join_arguments = coordinator, join_arguments[0], join_arguments
+        self._coordinator = coordinator
+        self._consumer = join_arguments[0]
+        self._join_arguments = join_arguments
         self._session: Session | None = None
         self._confirmed = False
 

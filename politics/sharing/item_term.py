@@ -51,7 +51,9 @@ class SessionLease:
     reason = ""
 
     def __init__(self, clock: Clock, seconds: float) -> None:
-        self._clock, self._seconds, self._until = clock, seconds, -math.inf
+        self._clock = clock
+        self._seconds = seconds
+        self._until = -math.inf
 
     def remaining(self) -> float:
         """Return the seconds of validity left, or 0.0."""
@@ -66,12 +68,17 @@ class ItemTerm:
     """The period during which this process holds one item. It stands in for a `LeaseTerm` inside a `Term`."""
 
     def __init__(self, assignment: ItemAssignment, number: int, proof: Proof, clock: Clock) -> None:
-        self.assignment, self.round, self.fence, self.proof = assignment, number, assignment.fence, proof
+        self.assignment = assignment
+        self.round = number
+        self.fence = assignment.fence
+        self.proof = proof
         self.name = f"item {assignment.number}"
         self.outcome: ItemOutcome | None = None
         self.result: str | None = None
         """The encoded result or error, reported with the outcome."""
-        self._clock, self._own_stop_reason, self._lost_reason = clock, "", ""
+        self._clock = clock
+        self._own_stop_reason = ""
+        self._lost_reason = ""
         self._forked = fork_detector()
 
     @property

@@ -87,7 +87,9 @@ class SharedRun(TokenRun):
         limit: float | None,
         **dependencies: Any,
     ) -> None:
-        policy, clock, self._endpoint = worker.policy, dependencies["clock"], Endpoint()
+        policy = worker.policy
+        clock = dependencies["clock"]
+        self._endpoint = Endpoint()
         self._network = self.network(self._endpoint, clock, policy)
         self._network.toward = store_hosts(store)
         self._consumer = Consumer(worker.group, self._connect, policy, clock, dependencies["rng"])
@@ -99,7 +101,8 @@ class SharedRun(TokenRun):
             remembers=lambda: remembers(policy.distrusted(policy.ttl) + session_timeout_seconds(policy)),
             on_leader=self._follow_leader,
         )
-        self._buckets, self._mismatch_log = worker.buckets, LogThrottle(log, clock)
+        self._buckets = worker.buckets
+        self._mismatch_log = LogThrottle(log, clock)
         self._fence = 0
         super().__init__(worker, self._coordinate, self._items, **dependencies)
         self._bucket_worker = worker
@@ -139,7 +142,9 @@ class SharedRun(TokenRun):
 
     def _coordinate(self, term: Term) -> None:
         """The leader's job: assign the buckets of one round until all are done."""
-        lead, note, worker = self.lead, self._items.note, self._bucket_worker
+        lead = self.lead
+        note = self._items.note
+        worker = self._bucket_worker
         assert lead
         assert note
         timeout = session_timeout_seconds(worker.policy)
@@ -211,7 +216,8 @@ class SharedRun(TokenRun):
     # Work thread, except for `_connect`, which runs on the session thread.
 
     def _work(self) -> None:
-        health, poll = Health(), self._bucket_worker.policy.poll
+        health = Health()
+        poll = self._bucket_worker.policy.poll
         try:
             while item := self._consumer.take():
                 result = self._run_bucket(item)
@@ -256,7 +262,8 @@ class SharedRun(TokenRun):
 
     def _term(self, item: ItemTerm) -> Term:
         """Build the `Term` that the job receives for a bucket."""
-        bucket, number = item.assignment.number, item.round
+        bucket = item.assignment.number
+        number = item.round
         tick = to_datetime(number) if self._bucket_worker.schedule else None
         slot = {"tick": format_instant(number)} if tick else {"slot": number}
         label = f"bucket {bucket} of " + (f"tick {slot['tick']}" if tick else f"iteration {number}")

@@ -44,7 +44,8 @@ class ClockLoop(asyncio.SelectorEventLoop):
     """An event loop in which `asyncio.sleep(60)` takes one minute on `clock`."""
 
     def __init__(self, clock: WorkerClock) -> None:
-        self._clock_selector, self._clock = ClockSelector(clock), clock
+        self._clock_selector = ClockSelector(clock)
+        self._clock = clock
         super().__init__(self._clock_selector)
 
     def time(self) -> float:

@@ -32,8 +32,11 @@ class InProcessNetwork:
         _clock: Clock,
         policy: LeasePolicy,
     ) -> None:
-        self.address, self.owner, self.endpoint = f"near://{id(self)}", clock.starting, endpoint
-        self.clock, self.policy = clock, policy
+        self.address = f"near://{id(self)}"
+        self.owner = clock.starting
+        self.endpoint = endpoint
+        self.clock = clock
+        self.policy = policy
         self._peers = peers
         peers[self.address] = self
 
@@ -55,7 +58,8 @@ class PausableConnection(LocalConnection):
 
     def __init__(self, remote: InProcessNetwork, coordinator: Any) -> None:
         super().__init__(coordinator)
-        self._remote, self._session_proof = remote, SessionLease(remote.clock, session_validity_seconds(remote.policy))
+        self._remote = remote
+        self._session_proof = SessionLease(remote.clock, session_validity_seconds(remote.policy))
         self.proof = self._session_proof
 
     def join(

@@ -42,7 +42,8 @@ class WorkerStore(FaultyStore):
 
     def __init__(self, clock: WorkerClock) -> None:
         super().__init__(clock, hints=True)
-        self._down, self._partitioned = False, set[int]()
+        self._down = False
+        self._partitioned = set[int]()
 
     def link(self) -> FaultyRegister:
         """Return a new client."""
@@ -100,8 +101,11 @@ class RehearsalMachine:
     """Implements `election.runtime.overrides.FakeMachine` with the test's clock and store."""
 
     def __init__(self, clock: WorkerClock, store: WorkerStore) -> None:
-        self._clock, self._store = clock, store
-        self.now, self.wait, self.time_ns = clock.now, clock.wait, clock.time_ns
+        self._clock = clock
+        self._store = store
+        self.now = clock.now
+        self.wait = clock.wait
+        self.time_ns = clock.time_ns
 
     def thread(self, work: Callable[[], object], name: str) -> TurnThread:
         return TurnThread(self._clock, target=work, name=name, daemon=True)
@@ -209,7 +213,8 @@ class Rehearsal:
         register = getattr(worker, "_register", getattr(worker, "_store", None))
         if register and not isinstance(register, str) and getattr(register, "store", None) is not self.store:
             raise BadStoreURL(f"{worker!r} has a real store. Create it inside the test, without a custom Register")
-        self.clock.starting, worker.announce = worker, False
+        self.clock.starting = worker
+        worker.announce = False
         try:
             return start_run(worker, work, finished)
         finally:

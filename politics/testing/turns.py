@@ -41,7 +41,9 @@ class TurnThread(threading.Thread):
         """The worker that the thread belongs to."""
         self.event, self.until = threading.Event(), clock.now()
         """The event that the thread is waiting for, and the deadline of that wait."""
-        self._turn, self._yielded, self._exited = threading.Semaphore(0), threading.Semaphore(0), threading.Event()
+        self._turn = threading.Semaphore(0)
+        self._yielded = threading.Semaphore(0)
+        self._exited = threading.Event()
 
     def start(self) -> None:
         """Start the thread. It gets its first turn when the clock next advances."""
@@ -148,7 +150,8 @@ class WorkerClock(FakeClock):
 
     def raise_job_error(self) -> None:
         """Raise `job_error` once, if there is one."""
-        error, self.job_error = self.job_error, None
+        error = self.job_error
+        self.job_error = None
         if error is not None:
             raise error
 
@@ -185,7 +188,8 @@ class WorkerClock(FakeClock):
     def wait(self, event: threading.Event, seconds: Duration) -> bool:
         """Advance the clock until `event` is set, for at most `seconds`. Return whether it is set."""
         seconds = total_seconds(seconds, "seconds")
-        current, until = threading.current_thread(), self.now() + max(MIN_WAIT_SECONDS, seconds)
+        current = threading.current_thread()
+        until = self.now() + max(MIN_WAIT_SECONDS, seconds)
         if current is self._test_thread:
             while not event.is_set() and (thread := self._advance_to_next_thread(until)):
                 thread.take_turn()
@@ -193,7 +197,8 @@ class WorkerClock(FakeClock):
             event.wait(min(seconds, threading.TIMEOUT_MAX))  # threads started by user code wait in real time
         elif not event.is_set():
             if not self.closed:
-                current.event, current.until = event, until
+                current.event = event
+                current.until = until
                 self.waiting.append(current)
                 current.end_turn()
             if self.closed:
@@ -233,7 +238,9 @@ class TurnLock:
     """A lock for `TurnThread`s. Unlike a real lock, it can be held or awaited across turns."""
 
     def __init__(self, clock: WorkerClock) -> None:
-        self._clock, self._held, self._free = clock, False, threading.Event()
+        self._clock = clock
+        self._held = False
+        self._free = threading.Event()
 
     def __enter__(self) -> None:
         while self._held:

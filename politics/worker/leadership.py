@@ -17,7 +17,8 @@ class ShadowableProperty(Generic[T]):
     """A computed attribute that an assignment replaces, because applications may already use its name."""
 
     def __init__(self, compute: Callable[[Any], T]) -> None:
-        self._compute, self.__doc__ = compute, compute.__doc__
+        self._compute = compute
+        self.__doc__ = compute.__doc__
 
     def __get__(self, instance: object, owner: type | None = None) -> T:
         return self if instance is None else self._compute(instance)  # type: ignore[return-value]

@@ -10,7 +10,8 @@ class Preference:
     """Applies `leader_priority` to one lease. With priority 0 it never bids, and only yields. Not thread-safe."""
 
     def __init__(self, priority: int, clock: Clock) -> None:
-        self._standing, self._clock = Standing(priority), clock
+        self._standing = Standing(priority)
+        self._clock = clock
         self._bid_fence: int | None = None
         """The term of the last bid. It limits bids to one per term, because a full record would drop them forever."""
 

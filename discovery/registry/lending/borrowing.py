@@ -41,7 +41,10 @@ class Borrowing:
     """
 
     def __init__(self, view: ServiceView, transport: OfferTransport, client: Client, status_client: Client) -> None:
-        self._view, self._transport, self._client, self._status_client = view, transport, client, status_client
+        self._view = view
+        self._transport = transport
+        self._client = client
+        self._status_client = status_client
         self._listening_since = 0.0
 
     def start(self) -> None:
@@ -111,7 +114,9 @@ class Borrowing:
 
     def _give_back_to_successor(self, reservation: Reservation, until: float) -> None:
         """Tell each owner that has the device on loan that our loan is over, so that it need not wait for expiry."""
-        lent, notified, changed = reservation.offer, set[str](), threading.Event()
+        lent = reservation.offer
+        notified = set[str]()
+        changed = threading.Event()
         with self._view.notifying(changed):
             while not self._view.closed and uptime() < until:
                 changed.clear()

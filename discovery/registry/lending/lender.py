@@ -19,7 +19,8 @@ class LoanEndpoint:
     """
 
     def __init__(self, queue: LoanQueue, key: str = "") -> None:
-        self._queue, self._key = queue, key
+        self._queue = queue
+        self._key = key
 
     def request(self, devices: list[str], ttl: float, wait: bool, waited: float, holder: str) -> Borrower:
         """Request any one of `devices`, given by offer name. See `Borrower` for the stream that this returns.

@@ -83,9 +83,13 @@ class Borrower(Stream):
         label: str = "",
         confirms: bool = True,
     ) -> None:
-        self.accepts, self.ttl, self.label = set(accepts), ttl, label
-        self.arrived_at, self.deadline = uptime() - waited, uptime() + timeout
-        self.answered, self.ended = threading.Event(), threading.Event()
+        self.accepts = set(accepts)
+        self.ttl = ttl
+        self.label = label
+        self.arrived_at = uptime() - waited
+        self.deadline = uptime() + timeout
+        self.answered = threading.Event()
+        self.ended = threading.Event()
         self.error: DiscoveryError | None = None
         self.device: Device | None = None
         self.address: Address | None = None  # the loan's dedicated address
@@ -93,7 +97,8 @@ class Borrower(Stream):
         self.since = 0.0  # wall-clock time of the reservation, for display
         self.confirmed = False
         self.records: set[str] = set()  # IDs in the device's journal
-        self._queue, self._confirms = queue, confirms
+        self._queue = queue
+        self._confirms = confirms
 
     def next_batch(self) -> list[Any] | None:
         """Wait for a device on the first call, and renew the loan on later calls."""
@@ -133,7 +138,8 @@ class LoanQueue:
 
     def add(self, device: Device, records: dict[str, rules.LoanRecord]) -> None:
         """Add a device. If a previous owner left `records`, it is on loan until they expire."""
-        boot, now = boot_id(), uptime()
+        boot = boot_id()
+        now = uptime()
         with self._lock:
             if records:
                 latest = max(records.values(), key=lambda record: rules.held_until(record, boot, now))
@@ -219,7 +225,8 @@ class LoanQueue:
         loan_id = journal.loan_id(str(borrower.address)) if journal else ""
         with self._lock:
             self._check_running(borrower)
-            is_new, borrower.confirmed = not borrower.confirmed, True
+            is_new = not borrower.confirmed
+            borrower.confirmed = True
             borrower.expires = uptime() + borrower.ttl
             borrower.records = {loan_id} if journal else set()
         if journal is not None:

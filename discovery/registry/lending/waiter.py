@@ -66,10 +66,14 @@ class LoanRequest:
     """One request to one owner, sent from a separate thread. It sets `wakeup` once it has an `outcome`."""
 
     def __init__(self, client: Client, offers: Sequence[Offer], terms: Terms, wakeup: Wakeup, *, queues: bool) -> None:
-        self.offers, self.queues, self.sent_at = {offer.name: offer for offer in offers}, queues, uptime()
+        self.offers = {offer.name: offer for offer in offers}
+        self.queues = queues
+        self.sent_at = uptime()
         self.outcome: Reservation | Exception | None = None
         self.accepted = False  # whether the owner has responded
-        self._client, self._terms, self._wakeup = client, terms, wakeup
+        self._client = client
+        self._terms = terms
+        self._wakeup = wakeup
         self._stream: RemoteStream | None = None
         self._closed = False
 
@@ -140,8 +144,12 @@ class LoanWaiter:
     """One attempt to borrow. `listening_since` is when the registry started to discover services."""
 
     def __init__(self, view: ServiceView, client: Client, terms: Terms, wakeup: Wakeup, listening_since: float) -> None:
-        self._view, self._client, self._terms, self._wakeup = view, client, terms, wakeup
-        self._started_at, self._listening_since = uptime(), listening_since
+        self._view = view
+        self._client = client
+        self._terms = terms
+        self._wakeup = wakeup
+        self._started_at = uptime()
+        self._listening_since = listening_since
         self._requests: dict[str, LoanRequest] = {}  # the latest one, by owner ID
         self._owner_responded = False
         self._unreachable: dict[str, ConnectionLost] = {}

@@ -184,7 +184,8 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
     if isinstance(value, BaseException):
         return {"e": pack_error(value, lambda part: _pack(part, refer, depth))}
     if goes_by_value(value):
-        fields, state = _pack(fields_of(value), refer, depth), {}
+        fields = _pack(fields_of(value), refer, depth)
+        state = {}
         if not isinstance(value, enum.Enum):
             state = state_of(
                 value, lambda item: _pack(item, refer, depth + 1), lambda cls: class_name(cls) in registered_classes

@@ -33,7 +33,8 @@ MAX_COLLISIONS, MAX_COLLISION_LEVELS = 16, 3
 """Limits for set members with colliding hashes: average comparisons per member (weighted by size), and nesting levels
 of such sets. Some collisions are legitimate: `hash(-1) == hash(-2)`."""
 
-_SCALARS, _LISTS = {str, int, float, bool, type(None), bytes}, {list, tuple}
+_SCALARS = {str, int, float, bool, type(None), bytes}
+_LISTS = {list, tuple}
 _SMALL_INT = 2**53
 """Ints below this have at most 16 digits and compare as fast as floats."""
 _STRINGS = re.compile(rb'"(?:[^"\\]++|\\.)*+"?')
@@ -91,17 +92,23 @@ def _cost(value: Any) -> tuple[int, int, int]:
     if isinstance(value, int | decimal.Decimal):
         digits = len(str(value)) if isinstance(value, decimal.Decimal) else value.bit_length() * 3 // 10
         return 1 + digits // 16, 1 + (digits // 16) ** 2 // 10, 0  # comparing with a Decimal converts the int
-    size, cost, levels = 1, 1, 0
+    size = 1
+    cost = 1
+    levels = 0
     for child in children(value):
         child_type = type(child)
         if child_type in _SCALARS and (child_type is not int or -_SMALL_INT < child < _SMALL_INT):
-            size, cost = size + 1, cost + 1
+            size = size + 1
+            cost = cost + 1
             continue
         child_size, child_cost, child_levels = _cost(child)
-        size, cost, levels = size + child_size, cost + child_cost, max(levels, child_levels)
+        size = size + child_size
+        cost = cost + child_cost
+        levels = max(levels, child_levels)
     if isinstance(value, set | frozenset | dict):
         _, comparisons, child_levels = _collision_cost(value, [hash(member) for member in value])
-        cost, levels = cost + comparisons, max(levels, child_levels)
+        cost = cost + comparisons
+        levels = max(levels, child_levels)
     return size, cost, levels
 
 

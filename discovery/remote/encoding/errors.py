@@ -37,7 +37,9 @@ def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
     An unserializable argument is replaced by its `repr`, and an unserializable attribute is omitted and noted in the
     traceback. The exception therefore keeps its class, whatever it contains.
     """
-    name, attributes, trace = class_name(type(error)), list[Any](), _format_traceback(error)
+    name = class_name(type(error))
+    attributes = list[Any]()
+    trace = _format_traceback(error)
     notes = {"__notes__": error.__notes__} if hasattr(error, "__notes__") else {}
     for attribute, value in (attributes_of(error) | notes).items():
         if attribute in _ATTRIBUTES or _has_custom_attributes(name):

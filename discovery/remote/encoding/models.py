@@ -75,7 +75,8 @@ def _type_checks(cls: Any) -> dict[str, Any]:
     constraints_hold = not any(getattr(decorators, kind) for kind in kinds)  # they apply to a validator's input
     config = cls.model_config if is_model(cls) else getattr(cls, "__pydantic_config__", None) or {}
     config = {**config, "defer_build": False}
-    pydantic, adapters = sys.modules["pydantic"], {}
+    pydantic = sys.modules["pydantic"]
+    adapters = {}
     for name, field in _declared(cls).items():
         hint: Any = Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
         bare: Any = field.annotation

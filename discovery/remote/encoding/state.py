@@ -131,7 +131,8 @@ def rebuild(
     if not has_fields(cls) and not is_named_tuple(cls):
         return construct(cls, fields)
     state = dict(state)
-    fields_set, validated = state.pop(FIELDS_SET, None), state.pop(VALIDATED, False)
+    fields_set = state.pop(FIELDS_SET, None)
+    validated = state.pop(VALIDATED, False)
     if validated and models.can_skip_validators(cls, fields, state):
         instance = models.without_validators(cls, fields, _isolated(fields))
     else:

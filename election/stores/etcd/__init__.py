@@ -17,7 +17,8 @@ def connect(parts: SplitResult, options: dict[str, str]) -> EtcdRegister:
     Raises:
         ValueError: An address or option is invalid.
     """
-    settings, secure = parse_settings(parts, options, DEFAULT_PORT), parts.scheme == "etcds"
+    settings = parse_settings(parts, options, DEFAULT_PORT)
+    secure = parts.scheme == "etcds"
     if settings.tls and not secure:
         raise ValueError("ca, cert and key require TLS. Use etcds://")
     return EtcdRegister(replace(settings, tls=secure))

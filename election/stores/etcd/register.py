@@ -47,7 +47,8 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
     batch_size = 100  # operations in one transaction: etcd rejects more than 128
 
     def __init__(self, settings: EnsembleSettings) -> None:
-        self._cells, self._generation_key = f"{settings.prefix}/cells/", f"{settings.prefix}/generation"
+        self._cells = f"{settings.prefix}/cells/"
+        self._generation_key = f"{settings.prefix}/generation"
         super().__init__(settings)
 
     def _new_connection(self, host: str, port: int) -> EtcdConnection:
@@ -98,7 +99,9 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
             response = connection.transact([], [key_range(self._generation_key)])
             with connection.errors():
                 value, mod = first_entry(response["responses"][0]["response_range"]) or (None, 0)
-            stored, first, second = parse_generation(value), connection.sample_state(), connection.sample_state()
+            stored = parse_generation(value)
+            first = connection.sample_state()
+            second = connection.sample_state()
             if stored and not was_restored(stored, first, second, self._highest_seen.get(stored.name, 0)):
                 break
             stored = Generation(uuid.uuid4().hex, second.cluster, lower_bound(first, second))
@@ -115,7 +118,8 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
     def identity(self) -> str:
         """Return a random ID stored under the prefix."""
-        key, name = f"{self.settings.prefix}/identity", uuid.uuid4().hex.encode()
+        key = f"{self.settings.prefix}/identity"
+        name = uuid.uuid4().hex.encode()
         create_if_missing = transaction([compare(key, mod=0)], [put(key, name)], [key_range(key)])
 
         def parse(_: EtcdConnection, response: Json) -> bytes:
@@ -211,7 +215,8 @@ class _WatchStream(HintStream):
     """
 
     def __init__(self, connection: EtcdConnection, prefix: str) -> None:
-        self._connection, self._prefix = connection, prefix
+        self._connection = connection
+        self._prefix = prefix
 
     def __iter__(self) -> Iterator[set[str] | None]:
         request = {"create_request": prefix_range(self._prefix) | {"key": base64(self._prefix + "\n")}}

@@ -119,9 +119,11 @@ class KubernetesConnection:
     """One HTTP connection, which opens on the first request. Not thread-safe."""
 
     def __init__(self, cluster: ClusterAccess, timeout: float) -> None:
-        self.cluster, self._timeout = cluster, Timeout(total=timeout)
+        self.cluster = cluster
+        self._timeout = Timeout(total=timeout)
         configuration = Configuration()
-        configuration.host, configuration.verify_ssl = cluster.server, cluster.tls.check_hostname
+        configuration.host = cluster.server
+        configuration.verify_ssl = cluster.tls.check_hostname
         configuration.tls_server_name = cluster.entry.get("tls-server-name")
         with self.errors():
             _set_proxy(configuration, _proxy(cluster))

@@ -48,7 +48,8 @@ def default_files() -> list[str]:
 
 def pod_context(directory: Path) -> Context:
     """Return the context of the service account that is mounted in `directory`. Raises OSError if there is none."""
-    host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ.get("KUBERNETES_SERVICE_PORT")
+    host = os.environ["KUBERNETES_SERVICE_HOST"]
+    port = os.environ.get("KUBERNETES_SERVICE_PORT")
     if not (host and port):
         raise BadKubeconfig("KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is empty")
     server = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"

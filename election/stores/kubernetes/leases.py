@@ -121,7 +121,8 @@ def _metadata(name: str, data: bytes, spec: Json, write_id: str) -> dict[str, Js
 
 
 def _data(lease: Json) -> bytes:
-    annotations, spec = lease["metadata"].get("annotations", {}), lease.get("spec", {})
+    annotations = lease["metadata"].get("annotations", {})
+    spec = lease.get("spec", {})
     text: str = annotations.get(DATA_ANNOTATION, "")
     data = text.encode()
     if text.startswith(BINARY_PREFIX):

@@ -182,7 +182,8 @@ class Login:
 def _credential(context: Context, ca: bytes, last_token: str) -> Credential:
     """Return the user's credential. As in kubectl, a plugin runs only if the entry has no credential of its own."""
     user = context.user
-    certificate, key = _file_or_data(user, "client-certificate"), _file_or_data(user, "client-key")
+    certificate = _file_or_data(user, "client-certificate")
+    key = _file_or_data(user, "client-key")
     if "tokenFile" in user:
         return Credential(_token_from_file(user), certificate, key, time.time() + TOKEN_FILE_SECONDS)
     if context.has_oidc_token:

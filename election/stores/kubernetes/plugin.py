@@ -56,7 +56,8 @@ def run_plugin(plugin: Json, cluster: Json, ca: bytes, last_token: str) -> Crede
     """
     if not (plugin.get("command") and plugin.get("apiVersion")):
         raise BadKubeconfig("`exec` needs a command and an apiVersion")
-    subject, interactive = f"The Kubernetes credential plugin {plugin['command']}", is_interactive(plugin)
+    subject = f"The Kubernetes credential plugin {plugin['command']}"
+    interactive = is_interactive(plugin)
     if plugin.get("interactiveMode") == "Always" and not interactive:
         raise StoreUnavailable(f"{subject} needs a terminal (interactiveMode: Always)", permanent=True)
     arguments = [str(argument) for argument in plugin.get("args") or ()]

@@ -61,7 +61,8 @@ class KubernetesRegister(FullRegister):
     def __init__(self, settings: ClusterSettings, *, announces_peers: bool = False) -> None:
         self.announces_peers = announces_peers
         self._session = ProcessLocal(functools.partial(KubernetesSession, Login(settings), settings.timeout))
-        self._hints, self._watch_denials = HintListener(self._open_watch), 0
+        self._hints = HintListener(self._open_watch)
+        self._watch_denials = 0
 
     def identity(self) -> str:
         """Return the `uid` of a Lease that exists only for this purpose."""
@@ -101,7 +102,8 @@ class KubernetesRegister(FullRegister):
             leases = (lease for lease in page["items"] if object_name(cell_name(lease)) == lease["metadata"]["name"])
             return {cell_name(lease): to_cell(lease) for lease in leases}, page["metadata"].get("continue", "")
 
-        cells, token = dict[str, Cell](), ""
+        cells = dict[str, Cell]()
+        token = ""
         while True:
             query = {"labelSelector": selector, "limit": PAGE_SIZE, "continue": token}
             page, token = self._session.get().request("GET", query=query, parse=parse) or ({}, "")
@@ -111,7 +113,8 @@ class KubernetesRegister(FullRegister):
 
     def swap(self, name: str, data: bytes, expected: LeaseVersion | None) -> LeaseVersion | None:
         """Create or patch the Lease."""
-        session, write_id = self._session.get(), secrets.token_hex(8)
+        session = self._session.get()
+        write_id = secrets.token_hex(8)
         if expected is None:
             return session.request("POST", body=new_lease(name, data, write_id), parse=to_version)
         patch = swap_patch(name, data, expected, write_id)
@@ -194,7 +197,8 @@ class _WatchStream(HintStream):
     """Streams the names of changed cells from a watch request."""
 
     def __init__(self, connection: KubernetesConnection) -> None:
-        self._connection, self._reading = connection, False
+        self._connection = connection
+        self._reading = False
         # Any cached state will do for hints. Without `resourceVersion`, the watch fails while the cache lags behind.
         query = {"watch": 1, "resourceVersion": 0, "timeoutSeconds": WATCH_SECONDS}
         try:

@@ -32,8 +32,10 @@ class KubernetesSession:
     """Sends one request at a time, which also bounds the load that a process can put on the API server."""
 
     def __init__(self, login: Login, timeout: float) -> None:
-        self._login, self._timeout = login, timeout
-        self._lock, self._last_use = threading.Lock(), LastUse()
+        self._login = login
+        self._timeout = timeout
+        self._lock = threading.Lock()
+        self._last_use = LastUse()
         self._connection: KubernetesConnection | None = None
         self._throttled_until = 0.0
         self._denied_since: float | None = None
@@ -108,7 +110,8 @@ class KubernetesSession:
         return error(text, permanent=uptime() - self._denied_since >= DENIAL_GRACE_SECONDS)
 
     def _disconnect(self) -> None:
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         if connection:
             connection.close()
 

@@ -76,7 +76,10 @@ class ServerConnection:
     def __init__(self, access: ServerAccess, host: str, port: int, timeout: float) -> None:
         self._client = access.connect(host, port, timeout)
         self.socket: Any = self._client.sock
-        self.epoch, self._flags, self._identity, self._identity_response = "", 0, b"", b""
+        self.epoch = ""
+        self._flags = 0
+        self._identity = b""
+        self._identity_response = b""
         try:
             self._fetch()
         except BaseException as exc:
@@ -261,7 +264,8 @@ class ServerConnection:
         start = 0
         for read in parsers:
             while (found := read(received, start)) is None:
-                received, start = received[start:] + self.socket.recv(RECV_BYTES), 0
+                received = received[start:] + self.socket.recv(RECV_BYTES)
+                start = 0
             yield found
             start = found[-1]
         if start != len(received):

@@ -103,7 +103,8 @@ def parse_items(received: bytes, start: int = 0) -> tuple[Items, int] | None:
         key, flags, size, cas = head.groups()
         if cas == NO_CAS:
             raise StoreRefused("it runs with -C, which disables compare-and-swap. Restart it without -C")
-        data, end = head.end(), head.end() + int(size)
+        data = head.end()
+        end = head.end() + int(size)
         if len(received) < end + 2:
             return None
         items[key] = CachedItem(received[data:end], cas, int(flags))

@@ -70,7 +70,9 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
     def __init__(self, settings: EnsembleSettings, path: str = "", tls: str = "PREFERRED") -> None:
         super().__init__(keep_inherited=False)
-        self._settings, self._path, self._tls = settings, path, tls
+        self._settings = settings
+        self._path = path
+        self._tls = tls
 
     def __repr__(self) -> str:
         places = self._path or ",".join(f"{host}:{port}" for host, port in self._settings.endpoints)

@@ -17,7 +17,8 @@ def connect(parts: SplitResult, options: dict[str, str]) -> PostgreSQLRegister:
     Raises:
         ValueError: The URL or one of the extra options is invalid.
     """
-    timeout, durable = pop_timeout(options, 1), options.get("durable")
+    timeout = pop_timeout(options, 1)
+    durable = options.get("durable")
     if durable not in (None, "yes"):
         raise ValueError(f"durable={durable} is invalid. Use durable=yes if the storage is durable without fsync")
     options.clear()  # libpq validates the rest

@@ -48,7 +48,8 @@ class Notifications:
                 if changes:
                     session.execute(*changes)
                 # A cell may have changed before the subscription took effect.
-                added, listening = wanted.keys() - listening.keys(), wanted
+                added = wanted.keys() - listening.keys()
+                listening = wanted
                 while True:
                     yield [listening[item] for item in added | session.notified_channels() if item in listening]
                     if _wait_for_activity(wakeups, session.fileno()):

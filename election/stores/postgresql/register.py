@@ -66,7 +66,8 @@ class PostgreSQLRegister(SessionRegister[PostgreSQLSession]):
         super().__init__()
         self._settings = parse(url)
         self._search_path = SearchPath(self._settings)
-        self.timeout, self._durable = timeout, durable
+        self.timeout = timeout
+        self._durable = durable
         connect = float(self._settings.get("connect_timeout") or 0)
         self._connect_timeout = connect if connect > 0 else timeout
         self._listener = HintListener(lambda: Notifications(self._open))
@@ -216,7 +217,8 @@ def _insert(key: bytes, data: bytes, version: bytes) -> str:
 
 def _statement(swap: Swap, version: bytes) -> str:
     """Return the statement for a swap. It returns a row if the swap succeeds."""
-    key, notify = swap.name.encode(), _NOTIFY.format(channel=channel_of(swap.name))
+    key = swap.name.encode()
+    notify = _NOTIFY.format(channel=channel_of(swap.name))
     raw = bytes.fromhex(version.decode())
     if swap.expected is None:
         return f"{_insert(key, swap.data, raw)} {notify}"

@@ -51,7 +51,8 @@ class Acceptor(NamedTuple):
 
     def encode(self) -> bytes:
         """Serialize the cell."""
-        promised, accepted = self.promised, self.accepted
+        promised = self.promised
+        accepted = self.accepted
         head = (
             f"q1 {self.configuration} {self.lineage} {self.incarnation} {promised.round}.{promised.proposer} "
             f"{accepted.round}.{accepted.proposer} {','.join(self.seen)}\n"
@@ -74,7 +75,8 @@ def decode(data: bytes) -> Acceptor | None:
     if found is None:
         return Acceptor(NEWER, "", "", NEVER, NEVER, (), data) if _NEWER_CELL.match(data) else None
     words = [word.decode() for word in found.groups()]
-    promised, accepted = Ballot(int(words[3]), words[4]), Ballot(int(words[5]), words[6])
+    promised = Ballot(int(words[3]), words[4])
+    accepted = Ballot(int(words[5]), words[6])
     return Acceptor(words[0], words[1], words[2], promised, accepted, tuple(words[7].split(",")), data[found.end() :])
 
 
@@ -111,7 +113,8 @@ class _NoValue(enum.Enum):
     SILENT = "silent"
 
 
-REFUSED, NO_RESPONSE = _NoValue.REFUSED, _NoValue.SILENT
+REFUSED = _NoValue.REFUSED
+NO_RESPONSE = _NoValue.SILENT
 
 
 class NoChoice(NamedTuple):

@@ -43,7 +43,8 @@ class Operation(Generic[T]):
     round: Round
 
     def __init__(self, name: str, steps: Generator[Round, Sequence[Response], T]) -> None:
-        self.name, self.steps = name, steps
+        self.name = name
+        self.steps = steps
         self.responses: list[Response] = []
         """Responses to the current round, empty before the first. Late responses are still written to this list."""
 
@@ -78,7 +79,9 @@ class Link:
     """
 
     def __init__(self, number: int, host: str, port: int, timeout: float) -> None:
-        self.index, self.address, self.timeout = number, f"{host}:{port}", timeout
+        self.index = number
+        self.address = f"{host}:{port}"
+        self.timeout = timeout
         self.prefix = key_prefix(self.address)
         self.number = 0
         """Identifies the connection. Versions from earlier connections are invalid."""
@@ -90,9 +93,11 @@ class Link:
         """Whether that error is permanent."""
         self.pending: deque[PendingResponse] = deque()
         self._handshake_sent = False
-        self._host, self._port = host, port
+        self._host = host
+        self._port = port
         self._unsent = self._received = b""
-        self._failures, self._retry_at = 0, 0.0
+        self._failures = 0
+        self._retry_at = 0.0
         self._addresses: list[tuple[int, tuple[str, int]]] = []
         self._untried: list[tuple[int, tuple[str, int]]] = []
         self._resolver: threading.Thread | None = None
@@ -169,7 +174,8 @@ class Link:
                 sock.close()
                 raise
             if error in (0, *CONNECT_IN_PROGRESS):
-                self.number, self.socket = next(_connection_ids), sock
+                self.number = next(_connection_ids)
+                self.socket = sock
                 return None
             sock.close()
         return self.fail(OSError(error, os.strerror(error)) if error else OSError(self.error or "it has no address"))
@@ -193,7 +199,10 @@ class Link:
 
     def close(self) -> None:
         """Close the connection, if there is one."""
-        sock, self.socket, self.connected, self._handshake_sent = self.socket, None, False, False
+        sock = self.socket
+        self.socket = None
+        self.connected = False
+        self._handshake_sent = False
         self._unsent = self._received = b""
         self.pending.clear()
         if sock is not None:
@@ -220,10 +229,12 @@ class Link:
 
     def _encode(self, name: str, request: Read | Write) -> tuple[bytes, Callable[..., Any]] | None:
         """Return a request's command and response parser, or None for a write that cannot succeed."""
-        key, number = commands.key(name, self.prefix), self.number
+        key = commands.key(name, self.prefix)
+        number = self.number
         if isinstance(request, Read):
             return commands.gets(key), functools.partial(_parse_read, key=key, number=number)
-        data, expected = request.cell.encode(), request.expected
+        data = request.cell.encode()
+        expected = request.expected
         if expected is not None and (expected[0] != number or expected[1] == commands.NO_CAS):
             return None
         command = commands.swap(key, data, expected and expected[1])
@@ -251,7 +262,8 @@ class Link:
 
     def _try_next_address(self) -> None:
         """Move the unsent requests to the host's next address."""
-        pending, unsent = list(self.pending), self._unsent
+        pending = list(self.pending)
+        unsent = self._unsent
         self.close()
         self._connect()
         if self.socket is not None:
@@ -268,7 +280,8 @@ class Link:
             if not more:
                 detail = "" if self.connected else " at `stats`, as some proxies do"
                 raise ConnectionError(f"it closed the connection{detail}")
-            received, start = self._received + more, 0
+            received = self._received + more
+            start = 0
             if not self.connected and (start := end_of_handshake(received)):
                 self.connected = True
                 self.flush()
@@ -280,7 +293,9 @@ class Link:
             if len(self._received) > (MAX_RESPONSE_BYTES if self.pending or not self.connected else 0):
                 raise ValueError("it sent more data than requested")
             if completed:
-                self._failures, self.error, self.refused = 0, "", False
+                self._failures = 0
+                self.error = ""
+                self.refused = False
         except BlockingIOError:
             pass
         except (OSError, ValueError) as exc:

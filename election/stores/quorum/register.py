@@ -60,7 +60,8 @@ class QuorumRegister(BatchRegister):
     """
 
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
-        self.addresses, self.timeout = sorted(addresses), timeout
+        self.addresses = sorted(addresses)
+        self.timeout = timeout
         self._process = ProcessLocal(functools.partial(_ProcessState, self.addresses, timeout), keep_inherited=False)
 
     @property

@@ -277,7 +277,8 @@ def create(setup: Setup, value: bytes) -> Proposal:
     if not isinstance(evaluate(snapshots, setup.configuration), NoChoice):
         return WriteFailure.REFUSED
     targets, is_blank = _cells_to_take(snapshots, setup.needed)
-    lineage, ballot = (FIRST if is_blank else LATER) + setup.fresh(), Ballot(1, setup.proposer)
+    lineage = (FIRST if is_blank else LATER) + setup.fresh()
+    ballot = Ballot(1, setup.proposer)
 
     def take(version: Any) -> Write:
         blank = ("",) * setup.servers

@@ -19,7 +19,8 @@ class Sentinels:
     """The Sentinels that monitor the master called `name`, and the credentials for them."""
 
     def __init__(self, addresses: Sequence[Address], name: str, username: str | None, password: str | None) -> None:
-        self._addresses, self._name = addresses, name
+        self._addresses = addresses
+        self._name = name
         self._overrides = {"username": username, "password": password, "db": 0}
         self._master: Address | None = None
 

@@ -73,7 +73,8 @@ def parse_state(info: bytes, db: int, replicas: int = 0) -> RedisState:
     if (role := fields.get(b"role")) != b"master":
         error = NotMaster if role else UnsuitableRedis
         raise error(f"its role is {(role or b'unknown').decode(errors='replace')}. Connect to the master")
-    run, replid = fields.get(b"run_id"), fields.get(b"master_replid")
+    run = fields.get(b"run_id")
+    replid = fields.get(b"master_replid")
     if not run or not replid:
         raise UnsuitableRedis(
             "it does not report run_id and master_replid, which are needed to detect rollbacks. Some hosted servers "

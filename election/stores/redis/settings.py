@@ -31,7 +31,8 @@ def pop_sentinels(parts: SplitResult, options: dict[str, str]) -> tuple[SplitRes
     name, _, db = parts.path.removeprefix("/").partition("/")
     if not hosts or not name:
         raise ValueError(f"expected the Sentinels and the master's name, as in {parts.scheme}://a,b,c/mymaster")
-    username, password = options.pop("sentinel_username", None), options.pop("sentinel_password", None)
+    username = options.pop("sentinel_username", None)
+    password = options.pop("sentinel_password", None)
     if username and not password:
         raise ValueError("sentinel_username requires sentinel_password")
     addresses = [address(each, SENTINEL_PORT) for each in hosts.split(",")]

@@ -5,7 +5,8 @@ import sqlite3
 import struct
 from pathlib import Path
 
-_AT_FDCWD, _STATX_BTIME = -100, 0x800
+_AT_FDCWD = -100
+_STATX_BTIME = 0x800
 
 
 def file_id(path: Path) -> tuple[int, int] | None:

@@ -47,7 +47,8 @@ class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc
     def __init__(self, settings: EnsembleSettings) -> None:
         super().__init__()
         self.sock: socket.socket | None = None
-        self.failure, self.untrusted = ": it is unresponsive, or its name does not resolve", False
+        self.failure = ": it is unresponsive, or its name does not resolve"
+        self.untrusted = False
         self.tried = threading.Event()
         self._settings = settings
 
@@ -96,7 +97,8 @@ class ZooKeeperConnection:
 
     def __init__(self, host: str, port: int, settings: EnsembleSettings) -> None:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        self.generation, self.connected_at = "", math.inf
+        self.generation = ""
+        self.connected_at = math.inf
         self._timeout = settings.timeout
         self._handler = _SingleConnectionHandler(settings)
         login = [("digest", f"{settings.user}:{settings.password}")] if settings.user else None

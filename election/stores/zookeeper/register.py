@@ -193,7 +193,9 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         self._execute(work, retry=False)
 
     def _send(self, connection: ZooKeeperConnection, swap: Swap, write: str) -> Any:
-        path, data, txn = self._path(swap.name), write.encode() + swap.data, connection.client.transaction()
+        path = self._path(swap.name)
+        data = write.encode() + swap.data
+        txn = connection.client.transaction()
         generation, old = swap.expected or ZooKeeperVersion(connection.generation, "")
         txn.check(f"{self._generation_key}/{generation}", -1)
         if not old:
@@ -214,7 +216,8 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         """
 
         def send(connection: ZooKeeperConnection, name: str, version: ZooKeeperVersion) -> Any:
-            txn, path = connection.client.transaction(), self._path(name)
+            txn = connection.client.transaction()
+            path = self._path(name)
             txn.check(f"{self._generation_key}/{version.generation}", -1)
             txn.delete(f"{path}/{version.write}")
             txn.delete(path)
@@ -259,7 +262,8 @@ class _WatchStream:
     """Streams the names of changed cells. ZooKeeper watches fire once, so each is set again after it fires."""
 
     def __init__(self, connection: ZooKeeperConnection, path: Callable[[str], str]) -> None:
-        self._connection, self._path = connection, path
+        self._connection = connection
+        self._path = path
         self._wanted = set[str]()
         self._events: queue.SimpleQueue[tuple[str, bool] | None] = queue.SimpleQueue()
         connection.client.add_listener(self._end)

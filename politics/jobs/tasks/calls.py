@@ -53,7 +53,9 @@ class RegisteredTask:
     find: Callable[[Any], Any] | None
 
     def __post_init__(self) -> None:
-        name, work, timeout = self.name, self.work, self.options.timeout
+        name = self.name
+        work = self.work
+        timeout = self.options.timeout
         if not name or name == "<lambda>":
             raise BadJob(f"The task {work!r} has no name. Pass name=")
         if timeout is not None and not timeout > 0:
@@ -74,7 +76,8 @@ class RegisteredTask:
         """
         data: dict[str, Any] = {"task": self.name}
         if isinstance(self.work, type):
-            owner, method = work.__self__, self._method(work.__name__)
+            owner = work.__self__
+            method = self._method(work.__name__)
             _check_arguments(f"{self.name}.{work.__name__}", method, (owner, *args), kwargs)
             data |= {"method": work.__name__, "object": self._identify(owner)}
         else:
@@ -106,7 +109,8 @@ class RegisteredTask:
             BadJob: the arguments do not match the signature, or the method does not exist.
             ObjectGone: `find` returned None.
         """
-        classes, work = self._classes(data.get("method")), self.work
+        classes = self._classes(data.get("method"))
+        work = self.work
         args, kwargs, identity, state = (
             unpack_objects(data.get(name, empty), classes) for name, empty in CALL_DEFAULTS.items()
         )

@@ -43,7 +43,9 @@ class Task(Generic[P, R]):
 
     def __init__(self, jobs: Jobs, function: Callable[P, R], name: str) -> None:
         functools.update_wrapper(self, function)
-        self.jobs, self.name, self._function = jobs, name, function
+        self.jobs = jobs
+        self.name = name
+        self._function = function
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         return self._function(*args, **kwargs)
@@ -230,7 +232,8 @@ class Jobs:
         """
         task = self._find(work)
         data = task.describe(work, args, kwargs)
-        queue, retries = self.queue(task.options.queue), task.options.retries
+        queue = self.queue(task.options.queue)
+        retries = task.options.retries
         put = functools.partial(queue.put, data, priority=priority, run_at=run_at, key=key, retries=retries)
         if once is None:
             return self.receipt(put(on=on))

@@ -53,8 +53,12 @@ class WorkerProcesses(Run):
         describe_job: Callable[[int], str] = lambda _: "",
     ) -> None:
         super().__init__("worker processes", grace + RELEASE_SECONDS, SystemClock())
-        self._command, self._count, self._pass_fds, self._describe_job = command, count, pass_fds, describe_job
-        self._lock, self._timed_out = threading.Lock(), False
+        self._command = command
+        self._count = count
+        self._pass_fds = pass_fds
+        self._describe_job = describe_job
+        self._lock = threading.Lock()
+        self._timed_out = False
         self._children = set[subprocess.Popen[bytes]]()
 
     @property
@@ -94,7 +98,8 @@ class WorkerProcesses(Run):
 
     def _supervise(self) -> None:
         """Restart one process whenever it exits, until we are asked to stop."""
-        now, failures = self._clock.now, 0
+        now = self._clock.now
+        failures = 0
         while not self._stop.is_set():
             started_at = now()
             outcome, status = self._run_one()

@@ -100,7 +100,9 @@ class Receipt:
     """A handle for an enqueued call. In another process, get the same handle with `Jobs.receipt(receipt.id)`."""
 
     def __init__(self, database: Database, number: int, results: ResultStore | None) -> None:
-        self._database, self.id, self._results = database, number, results
+        self._database = database
+        self.id = number
+        self._results = results
 
     def __repr__(self) -> str:
         return f"<receipt of job {self.id}>"

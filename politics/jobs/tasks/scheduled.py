@@ -58,7 +58,8 @@ def put_once(database: Database, term: Term, call: object, put: Callable[[Connec
     """
     if term.tick is None:
         raise BadJob("once= needs the term of a tick, from a Scheduler or a worker with a schedule")
-    name, tick = term.name, term.iteration
+    name = term.name
+    tick = term.iteration
     digest = hashlib.sha256(json.dumps(as_json(dumps(call)), sort_keys=True).encode()).hexdigest()
     largest = case((ticks.c.tick < tick, tick), else_=ticks.c.tick)
     last = database.upsert(database.insert(ticks).values(schedule=name, call="", tick=tick, job=0), tick=largest)

@@ -22,8 +22,11 @@ class CommandRecorder:
     """
 
     def __init__(self, name: str, writer: HistoryWriter, term: LeaseTerm, predecessor: Record | None) -> None:
-        self._name, self._writer, self._term = name, writer, term
-        self._started_ms, self._started_at = wall_ms(), SystemClock().now()
+        self._name = name
+        self._writer = writer
+        self._term = term
+        self._started_ms = wall_ms()
+        self._started_at = SystemClock().now()
         self._recorded = False
         if predecessor and predecessor.fence < term.fence and shows_unfinished_run(predecessor):
             writer.add(name, predecessor)

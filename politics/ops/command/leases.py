@@ -92,7 +92,8 @@ def ran_within(
     metadata = last_run_metadata(record)
     if LAST_SUCCESS_KEY not in metadata or once_per is None:
         return ""
-    age_ms, requested_ms = wall_ms - metadata[LAST_SUCCESS_KEY], wall_ms - 1000 * waited
+    age_ms = wall_ms - metadata[LAST_SUCCESS_KEY]
+    requested_ms = wall_ms - 1000 * waited
     blocking_ms = _blocking_ms(metadata, once_per, metadata[LAST_SUCCESS_KEY], requested_ms, utc_offset)
     if requested_ms - metadata[LAST_SUCCESS_KEY] >= blocking_ms or -age_ms >= 1000 * once_per * (1 - PERIOD_SLACK):
         return ""

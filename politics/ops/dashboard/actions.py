@@ -16,7 +16,8 @@ class Actions:
     """Runs actions against the store and the optional job database. Thread-safe, and blocks on I/O."""
 
     def __init__(self, register: Register, admin: JobAdmin | None = None) -> None:
-        self._register, self._admin = register, admin
+        self._register = register
+        self._admin = admin
 
     def do(self, action: str, name: str) -> str:
         """Apply `action` to the group or queue `name`, and return a confirmation for the operator.

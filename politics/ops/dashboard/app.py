@@ -65,7 +65,9 @@ class Dashboard:
     ) -> None:
         self.closing = False
         """Set this to close the event streams."""
-        self._parts, self._actions, self._token = parts, actions, token
+        self._parts = parts
+        self._actions = actions
+        self._token = token
         self._register = register
         self._log_throttle = LogThrottle(log, SystemClock())
         parts.publish("page", {"acts": bool(actions and token), "since": time.time()}, time.time())
@@ -87,7 +89,8 @@ class Dashboard:
     async def _stream(self) -> AsyncIterator[str]:
         """Yield every part of the page, then each change."""
         yield f"retry: {RECONNECT_MS}\n\n"
-        version, sent_at = 0, 0.0
+        version = 0
+        sent_at = 0.0
         clock = asyncio.get_running_loop().time
         while not self.closing:
             if self._parts.version != version or clock() - sent_at >= KEEPALIVE_SECONDS:
@@ -148,7 +151,8 @@ class SameOriginGuard:
     """
 
     def __init__(self, app: ASGIApp, names: frozenset[str]) -> None:
-        self._app, self._names = app, names
+        self._app = app
+        self._names = names
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Reject the request, or pass it to the application."""

@@ -60,7 +60,8 @@ def polling(*pollers: Poller) -> Iterator[None]:
 
 
 def _repeat(poll: Poller, stop: threading.Event) -> None:
-    pause, failure = 0.0, LogThrottle(log, SystemClock())
+    pause = 0.0
+    failure = LogThrottle(log, SystemClock())
     while not stop.wait(pause):
         try:
             pause = poll()
@@ -77,14 +78,16 @@ class _Members:
         self.error = ""
         self._discover: Callable[[], list[Peer]] = list
         self._attempted_at: float | None = -MULTICAST_RETRY_SECONDS
-        self._stack, self._register = stack, register
+        self._stack = stack
+        self._register = register
 
     def __call__(self) -> list[Peer]:
         if self._attempted_at is not None and now() - self._attempted_at >= MULTICAST_RETRY_SECONDS:
             self._attempted_at = now()
             try:
                 self._discover = self._stack.enter_context(listening(self._register))
-                self._attempted_at, self.error = None, ""
+                self._attempted_at = None
+                self.error = ""
             except MulticastUnavailable as exc:
                 self.error = f"Members cannot be discovered: {exc}"
         return self._discover()
@@ -105,7 +108,8 @@ def group_poller(
     Raises:
         BadPolicy: A group name is invalid.
     """
-    members, history = _Members(stack, register), History()
+    members = _Members(stack, register)
+    history = History()
     rows = GroupPoller(register, where, names, members)
 
     def poll() -> float:
@@ -130,7 +134,8 @@ def service_poller(parts: PageParts, stack: contextlib.ExitStack, register: Regi
         stack.callback(registry.close)
 
     def poll() -> float:
-        found, hints = list[dict[str, Any]](), list[str]()
+        found = list[dict[str, Any]]()
+        hints = list[str]()
         for registry in registries:
             try:
                 found += map(describe_service, registry.providers(loans=True))
@@ -148,11 +153,13 @@ def job_poller(parts: PageParts, admin: JobAdmin) -> Poller:
     from politics.jobs.validation import error_summary  # imported late: SQLAlchemy is optional
 
     incidents = IncidentLog({"database": MIN_INCIDENT_SECONDS, "dead": 0.0, "paused": 0.0}, minor=("paused",))
-    queues, letters = list[dict[str, Any]](), list[dict[str, Any]]()
+    queues = list[dict[str, Any]]()
+    letters = list[dict[str, Any]]()
 
     def poll() -> float:
         nonlocal queues, letters
-        started, wall = now(), time.time()
+        started = now()
+        wall = time.time()
         try:
             found = admin.stats()
             dead = (

@@ -43,7 +43,8 @@ def compare(before: Sequence[TimedRead], after: Sequence[TimedRead]) -> Iterator
     """
     earlier = {read.group: read for read in before}
     for read in after:
-        first, at = earlier.get(read.group), read.record.at_ms / 1000
+        first = earlier.get(read.group)
+        at = read.record.at_ms / 1000
         renewed = first is not None and first.record.key != read.record.key
         ahead = max(0.0, at - read.finished)
         if renewed and first is not None and at < first.started:
@@ -56,7 +57,8 @@ def compare(before: Sequence[TimedRead], after: Sequence[TimedRead]) -> Iterator
 def check_clocks(skews: Sequence[ClockSkew]) -> Iterator[Finding]:
     """Yield the findings about clock skew."""
     for skew in skews:
-        subject, size = f"wall clock of {skew.group}", abs(skew.ahead)
+        subject = f"wall clock of {skew.group}"
+        size = abs(skew.ahead)
         if size < SKEW_THRESHOLD_SECONDS:
             continue
         text = f"leader {skew.leader} is {size:.0f} s {'ahead of' if skew.ahead > 0 else 'behind'} this host"

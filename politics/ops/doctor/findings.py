@@ -233,7 +233,8 @@ def _count_processes(processes: tuple[tuple[str, int], ...]) -> int:
 
 
 def _check_memory(server: MemcachedServer, subject: str) -> Iterator[Finding]:
-    used, limit = server.stat("bytes"), server.stat("limit_maxbytes")
+    used = server.stat("bytes")
+    limit = server.stat("limit_maxbytes")
     items = f"politics items: {'unknown' if server.ours is None else server.ours}"
     full = f"{used / limit:.0%} of its memory is used" if limit else "its memory has no limit"
     if limit and used > 0.8 * limit and server.settings.get("evictions") == "off":
@@ -252,8 +253,11 @@ def _check_memory(server: MemcachedServer, subject: str) -> Iterator[Finding]:
 
 
 def _check_losses(server: MemcachedServer, ttl: float, subject: str) -> Iterator[Finding]:
-    dropped, flushes, uptime = sum(map(server.stat, DROP_COUNTERS)), server.stat("cmd_flush"), server.stat("uptime")
-    slow, counts = "so each first election waits one lease", server.stats.keys() >= set(DROP_COUNTERS)
+    dropped = sum(map(server.stat, DROP_COUNTERS))
+    flushes = server.stat("cmd_flush")
+    uptime = server.stat("uptime")
+    slow = "so each first election waits one lease"
+    counts = server.stats.keys() >= set(DROP_COUNTERS)
     if not counts:
         yield advice(subject, f"does not count all dropped items, {slow}", "use 1.6.13 or later")
     # `stats reset` clears `total_items` but not `curr_items`.

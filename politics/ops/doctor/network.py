@@ -66,7 +66,8 @@ def check_network(network: HostNetwork) -> Iterator[Finding]:
 
 
 def _check_addresses(network: HostNetwork) -> Iterator[Finding]:
-    first, chosen = ip_address(network.hosts[0]), network.chosen is not None
+    first = ip_address(network.hosts[0])
+    chosen = network.chosen is not None
     if network.published:
         yield fine("address", f"this host advertises {network.published} (from $POLITICS_ADVERTISE)")
     elif first.is_loopback and chosen:

@@ -37,13 +37,15 @@ def measure_network(store: str = "", others: int = 0, store_only: int = 0, *, se
         store_only: The number of other hosts discovered only through the store.
         services: Whether services on other hosts were discovered.
     """
-    chosen, all_interfaces = configured_interfaces(), list[Interface]()
+    chosen = configured_interfaces()
+    all_interfaces = list[Interface]()
     with contextlib.suppress(OSError, ImportError):  # a service manager may forbid this
         all_interfaces = interfaces()
     used = select_links(interfaces(chosen) if all_interfaces and chosen else all_interfaces, chosen=chosen is not None)
     if chosen is None:
         used = [wire for wire in used if not wire.is_loopback]
-    hosts, advertised = advertised_hosts(chosen, store_hosts(store)), Server(toward=store_hosts(store)).advertise
+    hosts = advertised_hosts(chosen, store_hosts(store))
+    advertised = Server(toward=store_hosts(store)).advertise
     return HostNetwork(
         links=_probe_multicast(used),
         hosts=hosts,
@@ -86,7 +88,9 @@ def _probe_multicast(used: Iterable[MdnsLink]) -> dict[str, bool]:
 
 def _send(wire: MdnsLink, stack: contextlib.ExitStack) -> tuple[socket.socket, bytes] | None:
     """Join a multicast group on the interface and send it a datagram. Return None on failure."""
-    message, group, is_ipv4 = secrets.token_bytes(8), PROBE_GROUPS[wire.version], wire.version == 4
+    message = secrets.token_bytes(8)
+    group = PROBE_GROUPS[wire.version]
+    is_ipv4 = wire.version == 4
     try:
         sock = stack.enter_context(socket.socket(socket.AF_INET if is_ipv4 else socket.AF_INET6, socket.SOCK_DGRAM))
         if not (wire.is_loopback or _supports_multicast(wire.name, sock)):

@@ -174,7 +174,8 @@ def measure_store(register: Register) -> StoreServer:
 
 def _notifications_work(register: Register) -> bool | None:
     """Return whether change notifications work, or None if the store does not support them."""
-    hints, pause = register.watch(UNUSED_KEY, lambda: None), threading.Event()
+    hints = register.watch(UNUSED_KEY, lambda: None)
+    pause = threading.Event()
     if hints is None:
         return None
     with contextlib.closing(hints):
@@ -217,7 +218,8 @@ class _Connection:
     def __init__(self, register: MemcachedRegister, stack: contextlib.ExitStack) -> None:
         result = register.access.connect(register.host, register.port, register.timeout)
         self.socket = stack.enter_context(contextlib.closing(result)).sock
-        self._received, self._deadline = bytearray(), 0.0
+        self._received = bytearray()
+        self._deadline = 0.0
 
     def request(self, command: bytes) -> bytes:
         """Send a command and return the first line of the response."""
@@ -227,7 +229,8 @@ class _Connection:
 
     def request_lines(self, command: bytes, prefix: bytes) -> list[bytes]:
         """Send a command and return the response lines up to END, without their prefix."""
-        line, lines = self.request(command), []
+        line = self.request(command)
+        lines = []
         if line == b"OK":  # precedes a list of items since 1.6.43
             line = self._read_line()
         while line != b"END":
@@ -330,13 +333,17 @@ def _observe_ticks(connection: _Connection, seconds: float, stop: threading.Even
 
     On a busy host this waits up to three times as long to see at least two changes.
     """
-    begin_time, earlier, sent, seen = now(), None, 0.0, 0
+    begin_time = now()
+    earlier = None
+    sent = 0.0
+    seen = 0
     while not stop.wait(0.002) and (started := now()) < begin_time + (seconds if seen > 1 else 3 * seconds):
         uptime = int(connection.stats()["uptime"])
         if earlier is not None and uptime != earlier:
             yield ClockTick(uptime, sent, now())
             seen += 1
-        earlier, sent = uptime, started
+        earlier = uptime
+        sent = started
 
 
 def _command_problems(connection: _Connection) -> str:

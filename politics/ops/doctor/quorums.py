@@ -62,7 +62,8 @@ def _participation(members: Mapping[int, Snapshot], state: object, number: int, 
 
 def check_quorum(quorum: Quorum) -> Iterator[Finding]:
     """Yield the findings about the quorum as a whole and about each server."""
-    needed, size = majority(len(quorum.servers)), len(quorum.servers)
+    needed = majority(len(quorum.servers))
+    size = len(quorum.servers)
     states = {name: evaluate(snapshots, quorum.configuration) for name, snapshots in quorum.cells.items()}
     for state in states.values():
         if isinstance(state, ForeignCell):
@@ -108,7 +109,8 @@ def check_quorum(quorum: Quorum) -> Iterator[Finding]:
 
 
 def _check_member(address: str, unreachable: bool, participation: Sequence[Participation]) -> Finding:
-    subject, counts = f"quorum server {address}", Counter(participation)
+    subject = f"quorum server {address}"
+    counts = Counter(participation)
     if unreachable:
         return advice(
             subject,

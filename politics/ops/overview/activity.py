@@ -32,13 +32,15 @@ class Activity:
         self._outcomes = {step: outcome for step, outcome in self._outcomes.items() if step >= first_step}
         for run in runs:
             started = run.started.timestamp()
-            begin, end = int(started) // STEP_SECONDS, int(min(started + run.seconds, now + HOUR)) // STEP_SECONDS
+            begin = int(started) // STEP_SECONDS
+            end = int(min(started + run.seconds, now + HOUR)) // STEP_SECONDS
             for step in range(max(begin, first_step), end + 1):
                 known = self._outcomes.get(step, SKIPPED)
                 self._outcomes[step] = max(known, outcome_label(run), key=lambda outcome: SEVERITY.get(outcome, 2))
         self._periods = []
         for step, outcome in sorted(self._outcomes.items()):
-            since, last = step * STEP_SECONDS, self._periods[-1] if self._periods else None
+            since = step * STEP_SECONDS
+            last = self._periods[-1] if self._periods else None
             if last and (last["until"], last["outcome"]) == (since, outcome):
                 last["until"] += STEP_SECONDS
             else:

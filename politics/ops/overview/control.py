@@ -129,7 +129,8 @@ def send_trigger(register: Register, group: str, tick: int | None = None) -> str
 
     def commands(record: Record) -> Commands:
         nonlocal sent
-        slot, last = read_slot(record.note, 0.0, math.inf), read_note(record.note)
+        slot = read_slot(record.note, 0.0, math.inf)
+        last = read_note(record.note)
         sent = slot.number if slot else name
         if tick is None:
             return {TRIGGER: sent}

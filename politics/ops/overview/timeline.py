@@ -80,7 +80,8 @@ class GroupHistory:
     def __init__(self, first: Row, incidents: IncidentLog) -> None:
         self.group = first.group
         self.leaderships: deque[Leadership] = deque(maxlen=MAX_LEADERSHIPS)
-        self._incidents, self._activity = incidents, Activity()
+        self._incidents = incidents
+        self._activity = Activity()
         self._row = first
         self._polled_at: float | None = None  # the last successful poll
         self._stale = False  # whether the last poll failed
@@ -111,7 +112,8 @@ class GroupHistory:
         self._activity.set_leaderless(self._leaderless_since(now), now)
 
     def _follow_leader(self, row: Row, now: float) -> None:
-        lease, last = row.lease, self._last
+        lease = row.lease
+        last = self._last
         if lease.holder:
             if last is None or last.fence != lease.fence:
                 last = self._record_election(lease, now)
@@ -136,7 +138,8 @@ class GroupHistory:
 
     def _record_election(self, lease: LeaseStatus, now: float) -> Leadership:
         """Close the last leadership and return the new one."""
-        who, last = str(lease.holder), self._last
+        who = str(lease.holder)
+        last = self._last
         # The fencing token is later than the election if an earlier token was ahead of the clocks.
         since = self._clamp(min(lease.fence / 1000, lease.written), now)
         if last and not last.over:
@@ -175,15 +178,20 @@ class GroupHistory:
         """
         last.over = True
         if since - (self._polled_at or since) >= last.ttl:
-            last.until, last.end = last.renewed_at, UNSEEN
+            last.until = last.renewed_at
+            last.end = UNSEEN
         elif since - last.renewed_at >= SILENT_AFTER_LEASES * last.ttl:
-            last.until, last.end = last.renewed_at, SILENT
+            last.until = last.renewed_at
+            last.end = SILENT
         else:
-            last.until, last.end = since, HANDED_OVER
+            last.until = since
+            last.end = HANDED_OVER
 
     def to_json(self, now: float) -> dict[str, Any]:
         """Serialize the group for the dashboard."""
-        row, lease, state = self._row, self._row.lease, _state(self._row)
+        row = self._row
+        lease = self._row.lease
+        state = _state(self._row)
         since = self._since()
         following = iso_tick(lease.next_tick_ms) if lease.kind is JobKind.SCHEDULE else _rounded(lease.next_run)
         processes = row.processes or row.members
@@ -218,7 +226,8 @@ class GroupHistory:
 
     def _since(self) -> float | None:
         """Return when the current leadership began, or the last one ended."""
-        lease, last = self._row.lease, self._last
+        lease = self._row.lease
+        last = self._last
         if lease.state is LeaseState.OPEN:  # its last leader may have come and gone between two polls
             return lease.written
         if last is None:

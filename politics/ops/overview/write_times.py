@@ -24,7 +24,8 @@ class WriteTimes:
 
     def on_our_clock(self, name: str, record: Record, now: float) -> Record:
         """Return a record that was read at the Unix time `now`, with `at_ms` on the same clock."""
-        now_ms, last = round(now * 1000), self._last.get(name)
+        now_ms = round(now * 1000)
+        last = self._last.get(name)
         written_ms = record.at_ms
         if last and last.stamp_ms == record.at_ms:
             written_ms = last.written_ms

@@ -74,7 +74,9 @@ class ItemAttempts:
 
 def decode_attempts(note: Mapping[str, Any]) -> ItemAttempts | None:
     """Decode the result of `ItemAttempts.encode`. Return None if it is malformed."""
-    number, attempts, skip = note.get("item"), note.get("attempts"), note.get("skip", 0)
+    number = note.get("item")
+    attempts = note.get("attempts")
+    skip = note.get("skip", 0)
     strings = [note.get(key) for key in ("error", "who", "by", "state", "order")]
     if type(number) is not int or type(attempts) is not int or type(skip) is not int:
         return None

@@ -83,7 +83,8 @@ class FeedCoordinator(Coordinator):
         attempts: int = DEFAULT_ATTEMPTS,
         failing: dict[str, float] | None = None,
     ) -> None:
-        mark, failed_items = state.progress.mark, failure_store.read()
+        mark = state.progress.mark
+        failed_items = failure_store.read()
         table = StreamingTable(
             state.progress,
             size=mark,
@@ -108,8 +109,10 @@ class FeedCoordinator(Coordinator):
         self._failing = {} if failing is None else failing
         is_new = state.position is None and not state.progress.assigned
         # The source position before each item, starting at the first unfinished one.
-        self._positions, self._first = {mark: source.start if is_new else state.position}, mark
-        self._newest, self._source_ended = state.newest, state.source_ended
+        self._positions = {mark: source.start if is_new else state.position}
+        self._first = mark
+        self._newest = state.newest
+        self._source_ended = state.source_ended
         self._buffered_bytes = self._largest_item = 0
         self._grows_at = clock.now() + timeout if state.lost else 0.0  # see `FeedState.lost`
         self._room_available = threading.Event()
@@ -196,7 +199,8 @@ class FeedCoordinator(Coordinator):
             return self._table.complete or (self.error is not None and self._table.all_done)
 
     def _apply_outcomes(self, consumer: str, finished: FinishedItems) -> None:
-        settled, reducing = [], None
+        settled = []
+        reducing = None
         try:
             for entry in finished:
                 number, fence, outcome, result = entry
@@ -346,7 +350,8 @@ class FeedCoordinator(Coordinator):
 
         If the source has changed, the old item numbers are meaningless. Wait until no worker holds one, then renumber.
         """
-        position, logged = self._positions[self._first], False
+        position = self._positions[self._first]
+        logged = False
         while not self._closed and not self._source_ended:
             with self._lock:
                 all_released = self._table.all_released
@@ -378,7 +383,8 @@ class FeedCoordinator(Coordinator):
         with self._lock:
             if (failed_items := self._table.renumber()) is None:
                 return False
-            self._first, self._newest = self._table.size, None
+            self._first = self._table.size
+            self._newest = None
             self._positions = {self._first: position}
         for number, history in failed_items.items():
             with self._tolerating_outage(number):

@@ -40,13 +40,16 @@ class FailureStore:
     """The failure records of one feed. Thread-safe; all methods may raise `StoreUnavailable`."""
 
     def __init__(self, register: Register, feed: str) -> None:
-        self._register, self._feed = register, feed
+        self._register = register
+        self._feed = feed
         self._indexes = dict[int, int]()  # item number -> record index
         self._lock = threading.Lock()
 
     def read(self) -> list[ItemAttempts]:
         """Return the history of every failed item."""
-        found, index, missing = dict[int, ItemAttempts](), 0, 0
+        found = dict[int, ItemAttempts]()
+        index = 0
+        missing = 0
         while missing < MAX_MISSING_RECORDS:
             record = self._read_record(index)
             missing = 0 if record else missing + 1

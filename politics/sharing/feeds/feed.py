@@ -62,9 +62,14 @@ class Feed:
         options: Options,
     ) -> None:
         reject_fast_failover(options.get("fast_failover"), "A feed")
-        self.name, self.options = name, options.copy()
-        self._source, self._reduce, self._progress, self._attempts = source, reduce, progress, attempts
-        self._clock, self._endpoint = SystemClock(), Endpoint()
+        self.name = name
+        self.options = options.copy()
+        self._source = source
+        self._reduce = reduce
+        self._progress = progress
+        self._attempts = attempts
+        self._clock = SystemClock()
+        self._endpoint = Endpoint()
         self._is_feeder = threading.Event()  # set while this process is the feeder
         self._store = options.get("store")
         self._register = find_store(self._store, options.pop("servers", None))
@@ -72,7 +77,8 @@ class Feed:
         self._leader_loop = LeaderLoop(name, self._feed, plan=self._plan, **options)
         self._forked: Callable[[], bool] = lambda: True  # there is no local coordinator before the block starts
         self._metadata: _FeedMetadata | None = None
-        self._known, self._failing = FeedState(), dict[str, float]()
+        self._known = FeedState()
+        self._failing = dict[str, float]()
         self._may_explain_wait = is_progress_visible(progress)
 
     @property
@@ -146,7 +152,8 @@ class Feed:
 
     def _explain_wait(self, view: View) -> None:
         """Print once, on a terminal, why the feed cannot start yet on a new store or after a crash."""
-        now, policy = self._clock.now(), self._leader_loop.policy
+        now = self._clock.now()
+        policy = self._leader_loop.policy
         is_new = view.record is not None and view.record.state is State.VACANT
         wait = view.free_at(policy) - now
         if self._may_explain_wait and wait > 1 and (is_new or now - view.since > 1.5 * policy.renew_every):
@@ -156,7 +163,8 @@ class Feed:
 
     def _feed(self, lease_term: LeaseTerm) -> None:
         """Feed until all items are done or the lease must be handed over."""
-        note, policy = self._metadata, self._leader_loop.policy
+        note = self._metadata
+        policy = self._leader_loop.policy
         assert note
         coordinator = FeedCoordinator(
             lease_term,
@@ -195,7 +203,8 @@ class _FeedMetadata:
     """A feed's record metadata: the previous feeder's state, until this process starts feeding."""
 
     def __init__(self, address: Callable[[], str], start: FeedState) -> None:
-        self.start, self._address = start, address
+        self.start = start
+        self._address = address
         self.state: Callable[[], FeedState] = lambda: start
 
     def __call__(self, now: float) -> Mapping[str, Any]:

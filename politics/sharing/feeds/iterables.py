@@ -257,7 +257,8 @@ class IteratorSource(CountedSource):
     repeats = False
 
     def __init__(self, items: Iterator[Any]) -> None:
-        self._items, self._read = items, 0
+        self._items = items
+        self._read = 0
         self._reading = threading.Lock()  # a thread of an earlier term may still be blocked in next()
         self._last: deque[Any] = deque(maxlen=REPLAY_ITEMS)
         self._error: BaseException | None = None  # sticky: a failed iterator would end early or skip an item

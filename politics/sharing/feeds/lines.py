@@ -100,7 +100,8 @@ class LineSource(Source):
             CannotTravel: a line is too long.
             FileChanged: the file was replaced or truncated.
         """
-        offset, last_checksum = position or 0, getattr(position, "checksum", None)
+        offset = position or 0
+        last_checksum = getattr(position, "checksum", None)
         while True:
             start = offset
             with TextFile(self.path, self.encoding, self.errors) as file:
@@ -140,10 +141,12 @@ class LineSource(Source):
                 block = file.read()  # a writer may have appended the rest and closed the file since the read above
                 if not block:
                     break
-            rest, start = rest + block, 0
+            rest = rest + block
+            start = 0
             while found := item_pattern.match(rest, start):
                 item, size = self._item(file, rest[start : found.end() - 1], offset)
-                start, offset = start + size, offset + size
+                start = start + size
+                offset = offset + size
                 yield item, CheckedPosition(offset, file.checksum(rest[max(0, start - CHECKSUM_BYTES) : start]))
             rest = rest[start:]
             if len(rest) - (start := rest.rfind(newline) + 1) > MAX_ITEM_BYTES:

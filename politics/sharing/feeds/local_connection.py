@@ -27,10 +27,14 @@ class LocalFeedConnection:
     def __init__(self, find: Callable[[float], FeedCoordinator | None], clock: Clock, policy: LeasePolicy) -> None:
         self._session_proof = SessionLease(clock, policy.trusted)
         self.proof: Proof = self._session_proof
-        self._find, self._clock, self._timeout = find, clock, policy.renew_every
+        self._find = find
+        self._clock = clock
+        self._timeout = policy.renew_every
         self._coordinator: FeedCoordinator | None = None
         self._session: Session | None = None
-        self._consumer, self._session_number, self._cancelled = "", 0, False
+        self._consumer = ""
+        self._session_number = 0
+        self._cancelled = False
 
     def join(
         self, consumer: str, session_number: int, round_number: int, claims: Mapping[int, int]
@@ -39,7 +43,9 @@ class LocalFeedConnection:
         self._coordinator = found = self._find(self._timeout)
         if found is None:
             raise CoordinatorLost("This process is no longer the feeder")
-        requested_at, self._consumer, self._session_number = self._clock.now(), consumer, session_number
+        requested_at = self._clock.now()
+        self._consumer = consumer
+        self._session_number = session_number
         with coordinator_request():
             self._session, held = found.join(consumer, worker_name(), round_number, claims, session_number)
             self._session_proof.extend(requested_at)

@@ -41,7 +41,8 @@ def loop_exit_error(frame: FrameType | None, before: list[int]) -> str:
         before: the result of `count_exit_references` when the loop started.
     """
     while frame:
-        code, at = frame.f_code.co_code, frame.f_lasti
+        code = frame.f_code.co_code
+        at = frame.f_lasti
         trace = next(
             (
                 referrer

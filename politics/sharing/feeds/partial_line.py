@@ -27,14 +27,18 @@ class PartialLine:
     """Watches a file whose last line is unterminated."""
 
     def __init__(self, file: IO[bytes]) -> None:
-        self._file, self._size, self._since, self._warned = file, -1, 0.0, False
+        self._file = file
+        self._size = -1
+        self._since = 0.0
+        self._warned = False
 
     def is_complete(self) -> bool:
         """Return whether the file's writers have finished. Blocks for a few seconds, or until the file grows.
 
         A writer may have appended more before it finished, so read to the end again afterwards.
         """
-        status, started_at = os.fstat(self._file.fileno()), uptime()
+        status = os.fstat(self._file.fileno())
+        started_at = uptime()
         if status.st_size != self._size:
             self._size = status.st_size
             self._since = started_at

@@ -24,13 +24,16 @@ class CheckedPosition(int):
     def __new__(cls, number: int, checksum: int | None = None, next_checksum: int | None = None) -> Self:
         """Create a position. Without a checksum, nothing is verified."""
         position = super().__new__(cls, number)
-        position.checksum, position.next_checksum = checksum, next_checksum
+        position.checksum = checksum
+        position.next_checksum = next_checksum
         return position
 
     @classmethod
     def decode(cls, note: Mapping[str, Any]) -> Any:
         """Return the position stored in `note`: an instance of this class if it has checksums, else the raw value."""
-        at, checksum, next_checksum = note.get(POSITION_KEY), note.get(CHECKSUM_KEY), note.get(NEXT_CHECKSUM_KEY)
+        at = note.get(POSITION_KEY)
+        checksum = note.get(CHECKSUM_KEY)
+        next_checksum = note.get(NEXT_CHECKSUM_KEY)
         if type(at) is not int or type(checksum or next_checksum) is not int:
             return at
         return cls(at, *(value if type(value) is int else None for value in (checksum, next_checksum)))

@@ -108,7 +108,8 @@ class RowSource(Source):
                 yield (found, _key(found[-1])) if found else None
             return
         ((text, key),) = position.items()
-        count, pending = int(text), list[Any]()
+        count = int(text)
+        pending = list[Any]()
         for found in self._windows(unpack(key[0]) if isinstance(key, list) else key):
             pending += found or []
             while len(pending) >= (size := self.per_item or min(self.window, 1 + count // 1000)):
@@ -129,7 +130,8 @@ class RowSource(Source):
         """See `Source.resumed`. Finished rows may be missing when the query is rerun."""
         found = self.begin(position)
         if isinstance(position, dict) and isinstance(newest, dict) and position != newest:
-            size, reread = int(*newest), list[tuple[Any, Any]]()
+            size = int(*newest)
+            reread = list[tuple[Any, Any]]()
             while (entry := next(found, None)) and int(*entry[1]) <= size:
                 reread.append(entry)
                 if int(*entry[1]) == size:

@@ -58,7 +58,8 @@ class FeedState:
     def of(cls, record: Record | None) -> FeedState:
         """Read the state from a record. A missing or malformed record gives a new feed."""
         note: Mapping[str, Any] = record.note if record else {}
-        progress, complete = decode_progress(note.get(PROGRESS_KEY)), note.get(COMPLETE_KEY, False)
+        progress = decode_progress(note.get(PROGRESS_KEY))
+        complete = note.get(COMPLETE_KEY, False)
         if progress is None or not isinstance(complete, bool | str):
             return cls()
         dead_letters = note.get(DEAD_LETTERS_KEY, 0)
@@ -66,7 +67,8 @@ class FeedState:
         retry_request = retry_request if isinstance(retry_request, str) else ""
         source_ended = note.get(SOURCE_ENDED_KEY) is True
         if complete is True and retry_request and retry_request != note.get(RETRY_REQUEST_KEY):
-            complete, source_ended = False, True
+            complete = False
+            source_ended = True
         state = cls(
             progress,
             CheckedPosition.decode(note),

@@ -57,8 +57,10 @@ class StreamingTable(AssignmentTable):
         """Items suspected of crashing a worker, with its `host:pid`. The reader passes each to `with_failure`."""
         self.data: dict[int, tuple[Any, int]] = {}
         """The payload and size of each unfinished item."""
-        self._attempts, self._requeued = attempts, set[int]()
-        self._local_items, self._local_deadline = {*local_items}, now + local_timeout
+        self._attempts = attempts
+        self._requeued = set[int]()
+        self._local_items = {*local_items}
+        self._local_deadline = now + local_timeout
         self._loop_started_at = dict[str, float]()  # start time of each loop that had no previous feeder
         self._suspects = set[int]()  # assigned singly, because a worker died while holding them
         self._failed_at = dict.fromkeys(self.failed_items, now)

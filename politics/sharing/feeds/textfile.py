@@ -134,7 +134,8 @@ class TextFile:
         Raises:
             FileChanged: no line ends at the offset, or a different line does.
         """
-        self.offset, self._last = offset, b""
+        self.offset = offset
+        self._last = b""
         if offset:
             size = min(offset, CHECKSUM_BYTES)
             self._text.seek(offset - size)
@@ -214,12 +215,14 @@ class _Transcoder:
     """Transcodes a file to UTF-8."""
 
     def __init__(self, file: IO[bytes], encoding: str) -> None:
-        self._file, self._encoding = file, encoding
+        self._file = file
+        self._encoding = encoding
         self.seek(0)
 
     def seek(self, offset: int) -> None:
         self._file.seek(0)
-        self._decoder, self._rest = codecs.getincrementaldecoder(self._encoding)("replace"), b""
+        self._decoder = codecs.getincrementaldecoder(self._encoding)("replace")
+        self._rest = b""
         while offset and (block := self.read(BLOCK_BYTES)):
             self._rest = block[offset:]
             offset -= len(block) - len(self._rest)
@@ -227,7 +230,8 @@ class _Transcoder:
     def read(self, size: int) -> bytes:
         while not self._rest and (block := self._file.read(size)):
             self._rest = self._decoder.decode(block).encode()
-        rest, self._rest = self._rest[:size], self._rest[size:]
+        rest = self._rest[:size]
+        self._rest = self._rest[size:]
         return rest
 
 
@@ -247,7 +251,8 @@ def _check_utf8(path: str, sample: bytes) -> None:
     if wrong > len(legible) - len(legible.translate(None, _NON_ASCII_BYTES)) and (
         line := _LEGACY_TEXT_LINE.search(sample)
     ):
-        number, word = sample.count(b"\n", 0, line.start()) + 1, _NON_ASCII_WORD.findall(line[0])[0]
+        number = sample.count(b"\n", 0, line.start()) + 1
+        word = _NON_ASCII_WORD.findall(line[0])[0]
         raise ValueError(
             f"{path} is not UTF-8: line {number} has {word!r:.40}. "
             f"If that means {word.decode('cp1252', 'replace')!r:.40}, pass encoding='cp1252'. "

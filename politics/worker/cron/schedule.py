@@ -182,7 +182,8 @@ class Every:
         self.zone: tzinfo = UTC
         self.at_start = at_start
         self.surprises: Sequence[str] = ()
-        self._step, self._text = round(seconds * 1000), f"every {seconds:g} s"
+        self._step = round(seconds * 1000)
+        self._text = f"every {seconds:g} s"
 
     def after(self, instant: int) -> Iterator[int]:
         """Yield the instants after this one, in order."""
@@ -196,9 +197,11 @@ class Prefixed:
     """One given tick, followed by the later ticks of another schedule."""
 
     def __init__(self, first: int, then: Schedule) -> None:
-        self.zone, self.at_start = then.zone, then.at_start
+        self.zone = then.zone
+        self.at_start = then.at_start
         self.surprises: Sequence[str] = ()
-        self._first, self._then = first, then
+        self._first = first
+        self._then = then
 
     def after(self, instant: int) -> Iterator[int]:
         """Yield the instants after this one, in order."""
@@ -271,7 +274,8 @@ def _before_command(line: str) -> str:
     """Return the schedule of a crontab line that includes its command, or "" if `line` is not such a line."""
     parts = line.split()
     count = 1 if parts and parts[0].lower() in NICKNAMES else 5
-    schedule, rest = " ".join(parts[:count]), parts[count:]
+    schedule = " ".join(parts[:count])
+    rest = parts[count:]
     weekday_or_year = rf"(?:[\d*?,/#L-]|{'|'.join(_WEEKDAYS)})+"
     if all(re.fullmatch(weekday_or_year, part.upper()) for part in rest):
         return ""

@@ -45,7 +45,8 @@ def _is_lock(record: Record) -> bool:
 
 def add_unfinished_run(runs: Sequence[RunRecord], record: Record) -> list[RunRecord]:
     """Return the history with the run in a former leader's `record`, unless that leader has recorded it itself."""
-    slot, tick = slots.read_note(record.note, 0.0, math.inf), ticks.read_note(record.note)
+    slot = slots.read_note(record.note, 0.0, math.inf)
+    tick = ticks.read_note(record.note)
     attempts = read_attempts(record.note)
     iteration = slot.number if slot else tick.term_tick if tick else None
     in_term = [run for run in runs if (run.fence, run.pid) == (record.fence, record.pid) and called_the_job(run)]

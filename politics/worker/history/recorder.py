@@ -40,9 +40,12 @@ class RunRecorder:
     """
 
     def __init__(self, name: str, writer: HistoryWriter) -> None:
-        self._name, self._writer = name, writer
+        self._name = name
+        self._writer = writer
         self._predecessor: Record | None = None
-        self._attempt, self._started_ms, self._unflushed = 1, 0, False
+        self._attempt = 1
+        self._started_ms = 0
+        self._unflushed = False
         self._trigger = ""
 
     def observe(self, view: View, me: str) -> None:
@@ -54,7 +57,8 @@ class RunRecorder:
     def recording(self, assignment: Assignment) -> Iterator[None]:
         """Collect the run and the skips of the assignment that the block serves, and write them together afterwards."""
         self._attempt, self._trigger = assignment.attempt, assignment.trigger
-        predecessor, self._predecessor = self._predecessor, None
+        predecessor = self._predecessor
+        self._predecessor = None
         if predecessor and shows_unfinished_run(predecessor):
             self._add(predecessor)
             if predecessor.state is State.HELD:  # a crash: write it now, because the rerun may crash too

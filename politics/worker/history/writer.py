@@ -38,7 +38,8 @@ class HistoryWriter:
     """
 
     def __init__(self, register: Register) -> None:
-        self._owns_register, self._closed = is_network_store(register), False
+        self._owns_register = is_network_store(register)
+        self._closed = False
         self._register = copy.copy(register) if self._owns_register else register  # a copy connects on first use
         self._lock = threading.Lock()
         self._buffered: dict[str, deque[Entry]] = {}
@@ -92,7 +93,8 @@ class HistoryWriter:
             self._register.close()
 
     def _append(self, name: str, entries: deque[Entry]) -> None:
-        server, key = self._register.shard(name), history_key(name)
+        server = self._register.shard(name)
+        key = history_key(name)
         for _ in range(MAX_SWAP_ATTEMPTS):
             cell = server.read(key)
             stored = decode_runs(cell.data) if cell else []
