@@ -4,7 +4,6 @@ import contextlib
 import mmap
 import os
 import signal
-import sys
 from typing import NamedTuple, Self
 
 DEADLINE_BYTES = 8
@@ -53,8 +52,8 @@ def write(descriptor: int, data: bytes) -> None:
 
 
 def _nameless_file() -> int:
-    if sys.platform == "linux" and hasattr(os, "memfd_create"):  # a container may have no writable directory
-        return os.memfd_create("politics-run")
+    if memfd_create := getattr(os, "memfd_create", None):  # a container may have no writable directory
+        return int(memfd_create("politics-run"))
     import tempfile
 
     with tempfile.TemporaryFile() as file:
