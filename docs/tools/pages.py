@@ -47,7 +47,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     names = sorted(path.name for path in docs.parent.glob("*.md"))
     for file in [file for file in files if file.src_dir == config.docs_dir]:
         files.remove(file)
-        if not file.src_uri.endswith(".py"):
+        if not file.src_uri.endswith((".py", ".pyc")):
             names.append(f"{docs.name}/{file.src_uri}")
     for name in names:  # the loop appends the targets of links
         path = docs.parent / name
