@@ -28,10 +28,11 @@ INTERPRETER_TESTS := $(addprefix tests/unit/, discovery/remote/test_encoding.py 
 
 # Other slow ones: add-ons, the project's own files, and long stretches of simulated time.
 SLOW_UNIT_TESTS := $(addprefix tests/unit/, \
-	discovery/tuples/test_model.py election/stores/test_driver_parsers.py \
+	discovery/tuples/test_model.py election/test_crash_marks.py election/stores/test_driver_parsers.py \
 	project/test_architecture.py project/test_documentation.py project/test_packaging.py) \
 	$(addprefix tests/unit/politics/, \
-	integrations sharding cli/test_command_options.py cli/test_usage.py test_health.py test_monitor.py test_name_clash.py \
+	integrations scheduling sharding cli/test_importing.py \
+	cli/test_command_options.py cli/test_usage.py test_health.py test_monitor.py test_name_clash.py \
 	worker/test_changed_schedule.py worker/test_leadership.py worker/test_recorded_failures.py)
 
 # The three entry points (TokenWorker, politics status, lookup URLs) with real processes.
