@@ -61,7 +61,7 @@ def _past_lines(row: Row, wide: bool) -> Iterator[str]:
     if takeovers:
         last = max(takeovers, key=lambda takeover: takeover.at_ms)
         when = iso_time(last.at_ms / 1000)
-        yield f"{last.successor} took over from {last.predecessor}, which had stopped responding, at {when}"
+        yield f"failover: {last.successor} took over from {last.predecessor} at {when}"
     just_succeeded = bool(runs) and runs[0].outcome == DONE
     if row.last_success and (wide or not just_succeeded):
         yield f"last successful run: {iso_time(row.last_success)}"
