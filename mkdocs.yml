@@ -129,6 +129,14 @@ markdown_extensions:
 plugins:
   - search
   - offline
+  - redirects:
+      redirect_maps:  # pages of earlier releases, relative to docs/
+        dashboard.md: monitoring.md#dashboard
+        mdns.md: peers.md#mdns-and-dns-sd
+        no-multicast.md: peers.md#networks-without-multicast
+        preferred-leader.md: token-worker.md#preferring-a-leader
+        providers.md: registry.md
+        troubleshooting.md: on-call.md
   - autorefs: {resolve_closest: true}
   - mkdocstrings:
       handlers:
