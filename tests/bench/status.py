@@ -20,7 +20,7 @@ from tests.support.processes import ROOT, python
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import until
 
-BASELINE = "e33a3a07"
+BASELINE = "f3e89fc0"
 """Release 0.6.0."""
 PAIRS = sized(21, 1)
 WORKER = """
