@@ -158,7 +158,7 @@ def rows() -> Iterator[Row]:
         measurement = measure()
     runs = measurement.runs
     imports = measurement.imports
-    yield ratio_row("an empty job", statistics.median(runs.elapsed), statistics.median(imports.elapsed), "<= 1.5")
+    yield ratio_row("an empty job", statistics.median(runs.elapsed), statistics.median(imports.elapsed), "<= 1.2")
     yield ratio_row("CPU of an empty job", statistics.mean(runs.cpu), statistics.mean(imports.cpu), "")
     for kind, count in measurement.leaks.items():
         yield f"isolation: {kind} left after {RUNS} runs", str(count), str(count), "<= 0"
