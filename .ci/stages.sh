@@ -27,6 +27,11 @@ isolated() {
     sh tests/tools/isolated.sh "$@"
 }
 
+# The simulation has no real clock, so it can use the CPU that the tests leave idle.
+when_idle() {
+    nice -n 19 "$@"
+}
+
 report() {
     echo "== $((SECONDS / 60)) min $((SECONDS % 60)) s in all"
     sort --stable --reverse --ignore-case --key 1,1 "$logs/stages"  # failures last

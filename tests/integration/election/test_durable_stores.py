@@ -11,6 +11,8 @@ from tests.support.servers.etcd import cluster
 from tests.support.stores import KINDS, StoreServer
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.nightly
+
 TTL = 4.0
 
 

@@ -132,7 +132,7 @@ def test_install_hint_uses_the_absolute_path_of_an_uninstalled_checkout(monkeypa
     ("script", "targets"),
     [
         ("run", "chaos check kubernetes pythons simulate test test-all"),
-        ("nightly", "bench-tiny chaos conda docs fuzz minimum mysql pythons release test-all windows"),
+        ("nightly", "bench-tiny chaos conda docs fuzz minimum mysql pythons release simulate test-all windows"),
     ],
 )
 def test_ci_runs_the_make_targets(script: str, targets: str) -> None:
