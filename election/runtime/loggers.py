@@ -44,6 +44,10 @@ def _handle_or_report(logger: logging.Logger, record: logging.LogRecord) -> None
         _report_handler_error(record)
 
 
+# loguru's handler, among others, takes the first frame outside `logging` for the caller, and filters by its module.
+_handle_or_report.__code__ = _handle_or_report.__code__.replace(co_filename=logging.getLogger.__code__.co_filename)
+
+
 def _report_handler_error(record: logging.LogRecord) -> None:
     """Print the current exception and the record to stderr, as a well-behaved handler does."""
     with contextlib.suppress(Exception):  # stderr may be closed

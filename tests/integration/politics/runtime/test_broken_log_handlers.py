@@ -80,3 +80,24 @@ TokenWorker(group="g", store="memory://", lease_ttl=2, announce=False).process(l
 
 def test_handler_may_still_exit():
     assert run_python(EXITS_ON_AN_ERROR).returncode == 7
+
+
+FINDS_THE_CALLER = """
+import inspect, logging
+from politics import TokenWorker
+
+class Intercept(logging.Handler):
+    def emit(self, record):
+        frame = inspect.currentframe().f_back
+        while frame.f_code.co_filename == logging.__file__:
+            frame = frame.f_back
+        print(frame.f_code.co_filename == record.pathname)
+
+logging.basicConfig(level="INFO", handlers=[Intercept()])
+worker = TokenWorker(group="g", store="memory://", lease_ttl=2, announce=False)
+worker.process(lambda: worker.stop())
+"""
+
+
+def test_handler_that_walks_the_stack_as_loguru_does_finds_the_caller():
+    assert set(run_python(FINDS_THE_CALLER).stdout.split()) == {"True"}
