@@ -41,7 +41,7 @@ class MemcachedServer:
         ours: The number of items that belong to politics; None if they could not be counted.
         behind: How many seconds the server's wall clock is behind the local one.
         slab_bytes: Memory assigned to slab classes.
-        has_full_slab_class: Whether a slab class that can get lease records has no free chunk.
+        has_full_slab_class: Whether a slab class that gets lease records has no free chunk.
         refusal: Why a worker would refuse to use the server, if it would.
         is_newly_used: Whether it has held leases for less than one lease, or never.
         cluster_doubt: Why the address may be a cluster's configuration endpoint; empty if there is no sign of that.

@@ -133,6 +133,14 @@ def test_full_memcached_is_the_only_danger(sizes: tuple[int, ...]) -> None:
     assert "out of memory" in problem
 
 
+def test_memcached_that_is_full_only_for_larger_items_is_advice() -> None:
+    with Memcached("-M", "-m", "2", "-I", "512k") as server:
+        server.fill("store_no_memory", 1000)
+        status, findings = doctor("--store", f"{server.url}?timeout=20")
+    assert status == 0
+    assert "for lack of memory" in of_level("advice", findings, "memcached")
+
+
 def test_missing_sqlite_file_is_checked_without_being_created(tmp_path: Path) -> None:
     status, findings = doctor("--store", f"sqlite:///{tmp_path}/state/leases.db?prefix=staging")
     assert (status, "does not exist" in of_level("advice", findings, "state/leases.db")) == (0, True)
