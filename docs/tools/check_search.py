@@ -14,7 +14,7 @@ SITE = Path(__file__).resolve().parents[2] / "site"
 OFFLINE = ["--disable-background-networking", "--disable-component-update", "--no-first-run"]
 WAIT_MS = 60_000
 GUIDES = {
-    "retry": "token-worker",
+    "retry": "failures",
     "authentication": "security",
     "configuration": "deployment",
     "Django": "web-applications",
