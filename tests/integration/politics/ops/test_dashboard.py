@@ -437,7 +437,7 @@ def test_active_group_with_an_incident_is_highlighted(visit: Visit, monkeypatch:
         page = visit(url)
         expect(page.locator("#headline")).to_have_text("mailer may have two leaders. 1 more problem.")
         expect(page.locator("details.group.bad b")).to_have_text(["mailer", "sync"])
-        expect(group_of(page, "sync").locator(".incident")).to_contain_text("7 times")
+        expect(group_of(page, "sync").locator(".incident")).to_contain_text("7 attempts")
         expect(group_of(page, "sync").locator(".state")).to_have_text("failing")
         expect(group_of(page, "a").locator(".state")).to_have_text("running")
         expect(group_of(page, "a").locator(".status")).to_contain_text("2 min")
