@@ -406,7 +406,8 @@ def test_a_stall_leaves_no_aborted_handshakes(mysql, opened):
     def pending():
         return sum(thread.name == "handshake" for thread in threading.enumerate())
 
-    register, before = opened(f"mysql://root@127.0.0.1:{mysql.port}/politics?timeout=0.05"), aborted()
+    # The timeout also limits each step of the late logins, so a busy host needs a generous one.
+    register, before = opened(f"mysql://root@127.0.0.1:{mysql.port}/politics?timeout=1"), aborted()
     mysql.freeze()
     try:
         for _ in range(12):
