@@ -124,6 +124,7 @@ def test_url_means_what_it_means_to_its_driver(scheme: str, driver: Callable[[st
 LIBPQ = "postgresql"
 SQLALCHEMY = "postgresql+psycopg"
 BOTH = (LIBPQ, SQLALCHEMY)
+DECODES_DATABASE = pytest.mark.skipif(sqlalchemy.__version__.startswith("2.0."), reason="only 2.1 decodes the name")
 VARIABLES = {"PGHOST": "env.example.com", "PGPORT": "7000", "PGDATABASE": "env", "PGOPTIONS": "-c search_path=env"}
 
 
@@ -156,7 +157,9 @@ def variables(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
         (BOTH, ":6000/shop"),
         (BOTH, "[::1]:6000"),
         # Encoded values
-        (BOTH, "app%40a:p+%2B%2F@a/my%20shop+1"),
+        (BOTH, "app%40a:p+%2B%2F@a/shop+1"),
+        ([LIBPQ], "a/my%20shop"),
+        pytest.param([SQLALCHEMY], "a/my%20shop", marks=DECODES_DATABASE),
         (BOTH, "/shop?host=%2Frun%2Fpostgresql&port=6000"),
         (BOTH, "/shop?host=/cloudsql/project:region:instance"),
         (BOTH, "a/shop?options=-c%20search_path%3Dbilling%2Cpublic"),
