@@ -47,7 +47,7 @@ test: memcached .venv/test  ## the core's unit tests and the three entry points;
 test-all: test tools .venv/dev  ## make test, then the slow unit tests, the other servers, the browser and network namespaces (Debian or Ubuntu)
 	@$(BIN)/python $(PYTEST) $(call select,tests,not ($(QUICK_MARKS))) $(ARGS)
 
-nightly:  ## everything that .ci/run leaves out; it goes on after a failure (Debian, x86-64): MINUTES=0.5 for each chaos run
+nightly:  ## everything that .ci/run leaves out; it continues after a failure (Debian, x86-64): MINUTES=0.5 for each chaos run
 	@bash .ci/nightly
 
 coverage: memcached .venv/dev  ## all unit tests and the entry points with branch coverage, reported in htmlcov/; pure modules need over 90%

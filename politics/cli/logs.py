@@ -247,7 +247,7 @@ def _json_from_the_first_record(default: logging.Handler) -> Iterator[None]:
     try:
         yield
     finally:
-        is_loading = False  # the application's own factory may go on calling ours
+        is_loading = False  # the application's own factory may keep calling ours
         if logging.getLogRecordFactory() is complete_and_make_record:
             logging.setLogRecordFactory(make_record)
 

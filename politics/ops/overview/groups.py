@@ -115,7 +115,7 @@ class GroupPoller:
 
     def may_be_skew(self, rows: list[Row]) -> bool:
         """Return whether a process that seems dead may only have a different clock, which later polls would show."""
-        if not self._named.names:  # a killed holder's lock stays silent for good, and would delay every listing
+        if not self._named.names:  # a killed holder's lock is never renewed, and would delay every listing
             rows = [row for row in rows if row.lease.kind is not JobKind.LOCK or row.problems]
         has_silent_leader = any(row.lease.state is LeaseState.SILENT for row in rows)
         return has_silent_leader or (any(row.stopped or row.orphaned for row in rows) and self._roster.has_silent)

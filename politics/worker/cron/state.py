@@ -135,7 +135,7 @@ class Tick:
     def with_result(self, error: str, started_ms: int, cause: Cause = Cause.ERROR) -> "Tick":
         """Count a run that failed with `error`, or succeeded if that is empty."""
         if self.backfill is not None:
-            dropped = self.failures.dropped if error else 0  # a backfill is how an operator makes up for those
+            dropped = self.failures.dropped if error else 0  # a backfill is how an operator repairs those
             return replace(self, failures=replace(self.failures, interruptions=0, dropped=dropped))
         tick = replace(self, failures=self.failures.after(error, cause))
         if error:
