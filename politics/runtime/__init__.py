@@ -13,6 +13,7 @@ One call of a job:
 - `user_code.py` wraps the call, with `django.py` for database connections.
 - `awaitable_results.py` and `event_loop.py` run an async job.
 - `outcome.py` classifies how the job ended, and `error_text.py` describes its error.
+- `log_handlers.py` keeps a broken log handler from losing that result.
 
 Other processes:
 

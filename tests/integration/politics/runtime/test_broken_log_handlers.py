@@ -91,7 +91,7 @@ class Intercept(logging.Handler):
         frame = inspect.currentframe().f_back
         while frame.f_code.co_filename == logging.__file__:
             frame = frame.f_back
-        print(frame.f_code.co_filename == record.pathname)
+        print(frame.f_globals["__name__"].partition(".")[0])
 
 logging.basicConfig(level="INFO", handlers=[Intercept()])
 worker = TokenWorker(group="g", store="memory://", lease_ttl=2, announce=False)
@@ -99,5 +99,5 @@ worker.process(lambda: worker.stop())
 """
 
 
-def test_handler_that_walks_the_stack_as_loguru_does_finds_the_caller():
-    assert set(run_python(FINDS_THE_CALLER).stdout.split()) == {"True"}
+def test_handler_that_walks_the_stack_as_loguru_does_attributes_a_workers_records_to_politics():
+    assert set(run_python(FINDS_THE_CALLER).stdout.split()) == {"politics"}
