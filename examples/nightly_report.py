@@ -6,7 +6,7 @@
 
 Three things make it safe:
 
-1. The report's date comes from `term.tick`, which is stored with the lease. Each night gets one report whichever host
+1. The report's date comes from the tick, which is stored with the lease. Each night gets one report whichever host
    is the leader, and a missed night is caught up when the hosts are back.
 2. A new leader records its fencing token in the archive before it starts.
 3. The archive rejects a smaller token in the same transaction as the write. A paused leader that resumes after being
@@ -24,7 +24,6 @@ import logging
 import os
 import sqlite3
 from datetime import datetime, timedelta
-from zoneinfo import ZoneInfo
 
 from politics import LeadershipLost, Term, TokenWorker
 
@@ -87,8 +86,7 @@ class NightlyReport(TokenWorker):
 
     def perform(self, term: Term) -> None:
         """Write the night's report, unless an earlier leader already has."""
-        assert term.tick is not None  # always set when there is a schedule
-        night = night_of(term.tick)
+        night = night_of(term.local_tick)
         with contextlib.closing(open_archive()) as archive:
             if archive.has(night):
                 print(f"PID ({os.getpid()}) found the report of {night}", flush=True)
@@ -99,9 +97,9 @@ class NightlyReport(TokenWorker):
             print(f"PID ({os.getpid()}) wrote the report of {night}", flush=True)
 
 
-def night_of(tick: datetime) -> str:
+def night_of(local_tick: datetime) -> str:
     """Return the report date for a tick. A manual run before 02:00 belongs to the previous night."""
-    return str((tick.astimezone(ZoneInfo(NightlyReport.timezone)) - timedelta(hours=2)).date())
+    return str((local_tick - timedelta(hours=2)).date())
 
 
 def compose(night: str, term: Term) -> str:

@@ -26,7 +26,7 @@ jobs = Scheduler("shop")
 @jobs.cron("0 3 * * *", timezone="Europe/Berlin", deadline=6 * 3600)
 def bill(term: Term) -> None:
     """Write the night's bills. The run is skipped if it cannot start by 09:00."""
-    report(f"writes the bills of {term.tick:%d %B}")
+    report(f"writes the bills of {term.local_tick:%d %B}")
 
 
 @jobs.cron("* * * * * *", on_error="retry")

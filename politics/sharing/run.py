@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import logging
 from collections.abc import Callable, Sequence
+from datetime import UTC
 from typing import Any, Protocol
 
 from discovery.addresses import store_hosts
@@ -29,7 +30,7 @@ from politics.sharing.item_term import ItemTerm, session_timeout_seconds
 from politics.worker.agenda import Agenda, Assignment, format_instant
 from politics.worker.attempts import MAX_CRASHES
 from politics.worker.campaign import TokenRun, Worker, log
-from politics.worker.cron.schedule import to_datetime
+from politics.worker.cron.schedule import Zone, find_zone, to_datetime, zone_name
 from politics.worker.executor import Work, WorkExecutor, is_done
 from politics.worker.iteration import RunResult, write_metadata
 from politics.worker.slots import MAX_ERROR_BYTES
@@ -56,6 +57,7 @@ class BucketWorker(Worker, Protocol):
     leader_works: bool
     on_failover: str
     schedule: str | Sequence[str] | None
+    timezone: Zone
 
 
 class SharedRun(TokenRun):
@@ -106,6 +108,7 @@ class SharedRun(TokenRun):
         self._fence = 0
         super().__init__(worker, self._coordinate, self._items, **dependencies)
         self._bucket_worker = worker
+        self._zone = find_zone(zone_name(worker.timezone)) if worker.schedule else UTC
         self._bucket_limit = limit
         self._bucket_executor = WorkExecutor(
             worker.group, work, self._supervisor, self._on_event, kinds=BUCKET_EVENT_KINDS
@@ -268,7 +271,9 @@ class SharedRun(TokenRun):
         slot = {"tick": format_instant(number)} if tick else {"slot": number}
         label = f"bucket {bucket} of " + (f"tick {slot['tick']}" if tick else f"iteration {number}")
         fields = {**slot, "bucket": bucket}
-        return Term(item, Assignment(number, label, fields, takeover=item.assignment.takeover, tick=tick))
+        return Term(
+            item, Assignment(number, label, fields, takeover=item.assignment.takeover, tick=tick, zone=self._zone)
+        )
 
     def _connect(self, info: CoordinatorInfo) -> Connection:
         if info.address.rpartition("/")[2] != self._network.address.rpartition("/")[2]:  # ours may have moved

@@ -49,6 +49,7 @@ class FakeTerm(Term):
 
     Args:
         tick: the scheduled time, with a time zone (default: midnight UTC on 1 January 2030). None: no schedule.
+            Its time zone stands for that of the schedule: `local_tick` keeps it, and `term.tick` is in UTC.
         iteration: the iteration number (default: the tick in Unix milliseconds, or 1 without a tick).
         attempt: 1 for the first run.
         takeover: whether a previous leader may have started the run (default: true after the first attempt).
@@ -90,6 +91,7 @@ class FakeTerm(Term):
             takeover=attempt > 1 if takeover is None else takeover,
             tick=tick and tick.astimezone(UTC),
             attempt=attempt,
+            zone=tick.tzinfo if tick and tick.tzinfo else UTC,
         )
         self._fake_lease = FakeLease(name, fence)
         super().__init__(self._fake_lease, assignment)

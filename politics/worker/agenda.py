@@ -8,7 +8,7 @@ import calendar
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import UTC, datetime, tzinfo
 from typing import Any, Protocol
 
 from election import LeasePolicy
@@ -74,6 +74,7 @@ class Assignment:
         retry_pending: whether the iteration has failed and waits for a retry.
         run_id: the number by which an operator cancels it. Only for a backfill does it differ from `number`.
         trigger: the id of the last trigger that has started, if the group has a schedule.
+        zone: the schedule's time zone, if a tick runs.
     """
 
     number: int
@@ -90,6 +91,7 @@ class Assignment:
     retry_pending: bool = False
     run_id: int | None = None
     trigger: str = ""
+    zone: tzinfo = UTC
 
 
 class Agenda(Protocol):

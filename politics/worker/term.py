@@ -1,6 +1,7 @@
 """`Term`: the argument that a job receives."""
 
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any, Protocol
 
 from election.clock import LostEvent
@@ -44,7 +45,8 @@ class Term:
         self.iteration = assignment.number
         """The slot number. With a schedule, the tick's scheduled time in Unix milliseconds."""
         self.tick = assignment.tick
-        """The scheduled time in UTC, or None without a schedule."""
+        """The scheduled time in UTC, or None without a schedule. For the local date, use `local_tick`."""
+        self._zone = assignment.zone
         self.event_fields, self.label = assignment.event_fields, assignment.label
         """The fields that identify this iteration in events, and its name in logs."""
         self.takeover = assignment.takeover
@@ -58,6 +60,23 @@ class Term:
         """1 for the first run of this iteration, plus one for each failure or crash. It survives failovers."""
         self.lost = lease.lost
         """An event that is set when the lease may have expired or the worker is stopping. Poll it or wait on it."""
+
+    @property
+    def local_tick(self) -> datetime:
+        """The scheduled time in the schedule's time zone, which is UTC for an interval.
+
+        Use it for dates: at 00:30 in Berlin, `tick` is still on the previous day. Use `tick` for keys, because a local
+        time occurs twice when DST ends.
+
+        Raises:
+            AttributeError: `tick` is None, as it is without a schedule.
+        """
+        if self.tick is None:
+            raise AttributeError(
+                f"{self.name}: term.local_tick exists only for a scheduled run, and this term has no tick. "
+                "Use it in a job that has a schedule, or use datetime.now()"
+            )
+        return self.tick.astimezone(self._zone)
 
     @property
     def about(self) -> Mapping[str, Any]:

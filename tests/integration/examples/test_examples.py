@@ -148,9 +148,9 @@ def test_archive_rejects_a_stale_fencing_token(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("tick", "night"),
     [
-        ("2030-01-01T01:00:00Z", "2030-01-01"),  # two o'clock in Berlin
-        ("2030-01-01T00:30:00Z", "2029-12-31"),  # triggered before
-        ("2030-06-30T00:00:00Z", "2030-06-30"),  # two o'clock in summer
+        ("2030-01-01T02:00:00+01:00", "2030-01-01"),  # two o'clock in Berlin
+        ("2030-01-01T01:30:00+01:00", "2029-12-31"),  # triggered before
+        ("2030-06-30T02:00:00+02:00", "2030-06-30"),  # two o'clock in summer
     ],
 )
 def test_report_date_comes_from_the_tick(tick: str, night: str) -> None:
