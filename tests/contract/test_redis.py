@@ -18,7 +18,7 @@ from election.register import Cell, Swap
 from election.stores.redis import register as adapter
 from tests.support.certificates import make_certificates
 from tests.support.processes import ROOT, free_port
-from tests.support.registers import HintCounter, client, permanent_error, wait_for_cell
+from tests.support.registers import HintCounter, client, permanent_error, read_error, wait_for_cell
 from tests.support.servers.proxy import Proxy
 from tests.support.servers.redis import PERMISSIONS, RedisServer, Sentinel
 from tests.support.waiting import SOON, until
@@ -476,3 +476,10 @@ def test_non_redis_server_is_unavailable(answer: bytes) -> None:
         with client(url) as register, pytest.raises(StoreUnavailable):
             register.read("a")
         thread.join()
+
+
+@pytest.mark.parametrize("url", ["redis://{}", "redis://:secret@{}/2", "redis+sentinel://{}/mymaster"])
+def test_memcached_at_the_address_is_refused(memcached, opened, url: str) -> None:
+    error = read_error(opened(url.format(memcached.address) + "?timeout=10"))
+    assert error.permanent
+    assert "memcached://" in str(error)

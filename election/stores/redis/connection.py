@@ -11,6 +11,8 @@ from election.errors import StoreUnavailable
 
 ERRORS = (exceptions.RedisError, OSError, ValueError)
 _DENIED = (exceptions.AuthenticationError, exceptions.AuthorizationError, exceptions.NoPermissionError)
+_MEMCACHED_RESPONSE = r"protocol error(: b?'(CLIENT_)?ERROR|, got .[CE]. as reply type)"
+"""memcached's `ERROR`, or `CLIENT_ERROR` if it has a password. hiredis reports only the first letter."""
 _PERMANENT_ERRORS = {
     "not allowed from script": " (INFO is needed to detect rollbacks. Use a Redis or Valkey that allows it in scripts, "
     "or a different store)",
@@ -20,6 +22,7 @@ _PERMANENT_ERRORS = {
     r"unknown( \w+)? command|no permissions|user executing the script|ACL failure in script": " (the user needs INFO, "
     "SCRIPT LOAD, EVALSHA, GET, SET, GETRANGE, SCAN and PUBLISH on the keys and channels politics:*)",
     "wrong.version.number|record.layer.failure": " (this port does not use TLS. Use redis://, or the TLS port)",
+    _MEMCACHED_RESPONSE: " (this looks like a memcached. Use memcached://, or the port of Redis)",
     "DB index|WRONGTYPE": "",
 }
 """Patterns of permanent errors, and the advice to append."""
