@@ -23,6 +23,7 @@ from sqlalchemy import Connection, Double, literal_column
 
 from election.errors import StoreUnavailable, StoreUnusable
 from election.stores.mysql import access
+from election.stores.mysql.register import READ_ONLY_FLAGS, is_any_on
 from election.stores.mysql.session import open_connection
 from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, DatabaseServer
 
@@ -187,8 +188,8 @@ class MySQLServer(DatabaseServer):
 
 def _is_read_only(connection: Any) -> bool:
     cursor = connection.cursor()
-    cursor.execute("SELECT @@read_only")
-    return str(cursor.fetchone()[0]) not in ("0", "OFF")
+    cursor.execute(f"SELECT {READ_ONLY_FLAGS}")
+    return is_any_on(cursor.fetchone())
 
 
 def _shut_down(sock: socket.socket) -> None:

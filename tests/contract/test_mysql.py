@@ -20,6 +20,7 @@ from election import FenceGuard, Register, StaleFence, StoreUnavailable
 from election.register import Cell, Swap
 from election.stores.idle_connection import IDLE_CHECK_SECONDS
 from election.stores.mysql import register as adapter
+from politics.jobs import Queue
 from tests.support.certificates import make_certificates
 from tests.support.commands import politics
 from tests.support.processes import ROOT
@@ -141,6 +142,29 @@ def test_replica_is_skipped_and_every_promotion_starts_a_new_generation(opened: 
         assert len({both.generation(each) for each in (first, cell.version, again.version)}) == 3
         assert both.swap(name, b"late", first) is None
         assert both.swap(name, b"next", wait_for_cell(both, name).version) is not None
+
+
+def test_reader_that_is_marked_as_on_aurora_is_skipped(mysql: MySQLServer, opened: Opened, name: str) -> None:
+    class Reader(MySQLServer):
+        def answers(self) -> bool:
+            with contextlib.suppress(pymysql.err.OperationalError):
+                return bool(self.sql("SELECT 1"))
+            return False
+
+    with MySQLServer() as former_writer:
+        opened(former_writer.url).read(name)
+        former_writer.stop(signal.SIGTERM)
+        with Reader("innodb-read-only", folder=former_writer.folder) as reader:
+            both = mysql.url.replace(mysql.address, f"{reader.address},{mysql.address}")
+            version = opened(both).swap(name, b"written", None)
+            assert opened(mysql.url).read(name) == Cell(b"written", version)
+            with Queue(both, name) as queue:
+                queue.put(1)
+            assert mysql.sql("SELECT COUNT(*) FROM politics_jobs WHERE queue = %s", name) == [(1,)]
+
+            error = read_error(opened(reader.url))
+            assert "replica" in str(error)
+            assert not error.permanent
 
 
 @pytest.mark.parametrize("lock", ["SELECT * FROM politics_cells FOR UPDATE", "LOCK TABLES politics_cells WRITE"])

@@ -57,6 +57,8 @@ _MULTI_PRIMARY = (
     "SHOW VARIABLES WHERE (variable_name = 'wsrep_on' AND value = 'ON') "
     "OR (variable_name = 'group_replication_single_primary_mode' AND value = 'OFF')"
 )
+READ_ONLY_FLAGS = "@@read_only, @@innodb_read_only"
+"""The variables that mark a replica. Aurora sets only the second."""
 
 
 class MySQLRegister(SessionRegister[MySQLSession]):
@@ -179,12 +181,17 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
 def _state(session: MySQLSession) -> tuple[str, bool, str, str | None, set[Row]]:
     """Return the server's version, read-only flag and name, and the table's engine and columns."""
-    (_, ((number, read_only, server, engine),)), (_, columns) = session.execute(
-        f"SELECT VERSION(), @@read_only, {_SERVER_NAME}, "
-        f"(SELECT engine FROM information_schema.tables {_WHERE_OUR_TABLE})",
+    (_, ((number, server, engine, *flags),)), (_, columns) = session.execute(
+        f"SELECT VERSION(), {_SERVER_NAME}, "
+        f"(SELECT engine FROM information_schema.tables {_WHERE_OUR_TABLE}), {READ_ONLY_FLAGS}",
         f"SELECT column_name, column_type, column_key FROM information_schema.columns {_WHERE_OUR_TABLE}",
     )
-    return number, str(read_only) not in ("0", "OFF"), server, engine, set(columns)
+    return number, is_any_on(flags), server, engine, set(columns)
+
+
+def is_any_on(flags: Iterable[object]) -> bool:
+    """Return whether any of these server variables is on. Servers report them as numbers or as words."""
+    return any(str(flag) not in ("0", "OFF") for flag in flags)
 
 
 def _bytes(raw: bytes) -> str:
