@@ -1,6 +1,5 @@
 """The manual's Python snippets pass mypy, and mypy notices a name that `politics` does not export."""
 
-import os
 import re
 import subprocess
 import sys
@@ -25,13 +24,9 @@ def test_snippets_pass_mypy(tmp_path: Path) -> None:
             (tmp_path / f"{page.stem.replace('-', '_')}_{line}.py").write_text(padded)
     assert len([*tmp_path.iterdir()]) > 40
     (tmp_path / "unknown_name.py").write_text("from politics import ServiceNotFund\n")
-    (tmp_path / "shop").mkdir()  # the reader's own project, which the gunicorn hooks import
-    (tmp_path / "shop/__init__.py").touch()
-    (tmp_path / "shop/jobs.py").write_text("from politics import Scheduler\njobs = Scheduler('shop')\n")
 
     command = [sys.executable, "-m", "mypy", *sorted(map(str, tmp_path.glob("*.py")))]
-    environment = os.environ | {"MYPYPATH": str(tmp_path)}
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
     errors = [line for line in done.stdout.splitlines() if ": error:" in line]
     assert [line for line in errors if "unknown_name.py" not in line] == []

@@ -138,6 +138,7 @@ def test_every_worker_option_is_documented() -> None:
 
 RUNNER = """
 import glob, runpy, sys
+sys.path.insert(0, sys.argv.pop())  # the application that the manual builds
 for name in list(sys.modules):
     if name.partition(".")[0] in ("politics", "election", "discovery"):
         del sys.modules[name]  # a snippet must import what it uses
@@ -151,13 +152,15 @@ def test_python_snippets_run(page: Path, tmp_path: Path) -> None:
     """Each block runs as a separate module. Code under `if __name__ == "__main__"` is skipped."""
     for number, code in enumerate(blocks(page), 1):
         (tmp_path / f"block {number:03}.py").write_text(code)
-    command = [sys.executable, "-c", RUNNER]
+    command = [sys.executable, "-c", RUNNER, str(ROOT / "examples/shop")]
     done = warm.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
     assert done.returncode == 0, done.stderr
 
 
 def anchors(page: Path) -> set[str]:
+    """Return the anchors of a page's headings, and the `<a id>` tags that keep a renamed section's address."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
+    headings += re.findall(r'<a id="([\w-]+)"></a>', page.read_text())
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 

@@ -1,0 +1,1 @@
+"""The application that the manual builds. Run its commands in examples/shop."""
