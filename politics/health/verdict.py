@@ -367,7 +367,7 @@ def _dropped(status: LeaseStatus) -> Problem | None:
     if not count:
         return None
     runs = f"1 {_unit(status)} was" if count == 1 else f"{count} {_unit(status)}s were"
-    cause = "because the store had lost the record, e.g. in a restart"
+    cause = "because the store was new or had lost the record, e.g. in a restart"
     if status.kind is JobKind.SCHEDULE:  # the record does not say which it was
         cause = f"for being too late (`deadline` or `catch_up`), or {cause}"
     return Problem(Reason.DROPPED, f"{runs} skipped {cause}.")

@@ -33,6 +33,9 @@ RESUMED = "resumed"
 COMMAND_CHECK_SECONDS = 1.0
 """How often an idle leader checks for a trigger."""
 
+NEW_OR_LOST = "the store is new to this job or has lost its record"
+"""A worker cannot tell these two apart, so its log names both."""
+
 
 @dataclass(frozen=True, slots=True)
 class SkippedWork:
@@ -75,6 +78,7 @@ class Assignment:
         run_id: the number by which an operator cancels it. Only for a backfill does it differ from `number`.
         trigger: the id of the last trigger that has started, if the group has a schedule.
         zone: the schedule's time zone, if a tick runs.
+        doubt: what the log says if the store had no record, and an earlier leader cannot be ruled out.
     """
 
     number: int
@@ -92,6 +96,7 @@ class Assignment:
     run_id: int | None = None
     trigger: str = ""
     zone: tzinfo = UTC
+    doubt: str = ""
 
 
 class Agenda(Protocol):
@@ -180,7 +185,10 @@ class SlotAgenda:
         """Return a new leader's first slot."""
         lost = may_be_lost(self._slot is not None, view, self._policy, self._clock.now())
         orders = view.record.orders if view.record else {}
-        return self._assign(orders, lost=lost, crashed=self._crashed)
+        assignment = self._assign(orders, lost=lost, crashed=self._crashed)
+        if lost and assignment.run:
+            return replace(assignment, doubt=f"{NEW_OR_LOST}, so {assignment.label} runs with term.takeover set")
+        return assignment
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:
         """Return the slot that is due."""
@@ -295,7 +303,7 @@ def _slot_assignment(
 ) -> Assignment:
     number = turn.slot.number
     skipped = list(dropped)
-    why = "which may not have run: the store lost its record" if lost else "which may be unfinished"
+    why = f"which may not have run: {NEW_OR_LOST}" if lost else "which may be unfinished"
     skipped += [SkippedWork(f"not rerunning iteration {given_up}, {why}") for given_up in turn.given_up]
     if turn.failed:
         failed = turn.failed

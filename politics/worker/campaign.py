@@ -174,6 +174,8 @@ class TokenRun(LeaseRun):
         with self._supervisor.holding(lease):  # releases the lease on exit
             self._announce(lease)
             self._term_log.elected(self, term)
+            if assignment.doubt:
+                log.info("%s: %s", self.group, assignment.doubt)
             yielded = False
             if self._call_on_elected(lease, term, assignment):
                 yielded = self._run_iterations(lease, assignment)
