@@ -56,6 +56,12 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield Site(tmp_path, stack)
 
 
+def test_log_names_the_database_by_its_absolute_path(site: Site, tmp_path: Path) -> None:
+    worker = site.work("--processes", 1, env={"JOBS": "sqlite:///~/jobs.db", "HOME": str(tmp_path)})
+    worker.popen.terminate()
+    assert site.url in worker.result()[1]
+
+
 def test_first_signal_lets_running_jobs_finish(site: Site) -> None:
     job, worker = site.later("rest"), site.work("--processes", 1)
     site.wait("rest")
