@@ -3,7 +3,7 @@
 import bisect
 import re
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -78,15 +78,19 @@ class IncidentLog:
     """The latest resolved incident of each group and kind, oldest first."""
     _first_poll: float | None = None
 
-    def update(self, about: str, problems: Problems, now: float) -> None:
-        """Record the current problems of a group or queue, and resolve its other incidents."""
+    def update(self, about: str, problems: Problems, now: float, *, expected: Collection[str] = ()) -> None:
+        """Record the current problems of a group or queue, and resolve its other incidents.
+
+        The kinds in `expected` count as minor for now.
+        """
         self._first_poll = now if self._first_poll is None else self._first_poll
         before = self.ongoing.pop(about, {})
         for kind, (since, text) in problems.items():
             if since is None and now != self._first_poll:
                 since = now
-            incident = before.get(kind) or Incident(about, text, since, now, minor=kind in self.minor, kind=kind)
+            incident = before.get(kind) or Incident(about, text, since, now, kind=kind)
             incident.text = text
+            incident.minor = kind in self.minor or kind in expected
             self.ongoing.setdefault(about, {})[kind] = incident
         for kind, resolved in before.items():
             if kind not in problems and not resolved.minor and now - resolved.seen >= self.kinds[kind]:

@@ -86,6 +86,8 @@ class GroupHistory:
         self._polled_at: float | None = None  # the last successful poll
         self._stale = False  # whether the last poll failed
         self._outage_started = -math.inf  # when the store last became unreachable
+        self._had_leader = False
+        self._waiting_since = math.inf  # when workers began to wait for the first election
 
     @property
     def _last(self) -> Leadership | None:
@@ -107,9 +109,27 @@ class GroupHistory:
         if Reason.STOPPED in row.reasons:
             self._incidents.drop(self.group, Reason.LEADERLESS)
         problems = {problem.reason.value: (problem.since, problem.text) for problem in row.problems}
-        self._incidents.update(self.group, problems, now)
         self._activity.add_runs(row.runs, now)
-        self._activity.set_leaderless(self._leaderless_since(now), now)
+        if self._follow_first_wait(row, now):
+            self._incidents.update(self.group, problems, now, expected=(Reason.NEWBORN, Reason.SHARDS))
+            self._activity.set_leaderless(None, now)
+        else:
+            self._incidents.update(self.group, problems, now)
+            self._activity.set_leaderless(self._leaderless_since(now), now)
+
+    def _follow_first_wait(self, row: Row, now: float) -> bool:
+        """Return whether the group is in the normal wait for its first leader, which is no outage.
+
+        The same wait after a restart of the store is one, because it interrupts a group that has had a leader.
+        """
+        leases = row.shards or [row.lease]
+        self._had_leader |= any(lease.state not in (LeaseState.MISSING, LeaseState.VACANT) for lease in leases)
+        vacancies = [lease.written for lease in leases if lease.state is LeaseState.VACANT]
+        has_worker = bool(vacancies or row.members or row.processes)
+        if self._had_leader or not has_worker or Reason.LEADERLESS in row.reasons:
+            return False
+        self._waiting_since = min(self._waiting_since, now, *vacancies)
+        return now - self._waiting_since < max(lease.ttl for lease in leases) + FIRST_ELECTION_SECONDS
 
     def _follow_leader(self, row: Row, now: float) -> None:
         lease = row.lease

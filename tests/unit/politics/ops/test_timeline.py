@@ -50,6 +50,25 @@ def test_failover_gap_starts_at_the_last_renewal() -> None:
     assert (past["since"], past["until"]) == (NOON + 3.5, NOON + 13.7)
 
 
+VACANT = row(state=State.VACANT, note={})
+
+
+@pytest.mark.parametrize(
+    "waiting", [VACANT, row(pid=None), shards("mailer", State.VACANT, State.VACANT)], ids=["vacant", "empty", "shards"]
+)
+def test_first_wait_is_no_alarm_unless_it_takes_too_long(waiting: Sample) -> None:
+    _, page = replay((1, waiting), (9, waiting))
+    assert [incident["minor"] for incident in page["wrong"]] == [True]
+    assert page["group mailer"]["outages"] == []
+    _, page = replay((1, waiting), (30, waiting), (50, waiting))
+    assert [incident["minor"] for incident in page["wrong"]] == [False]
+
+
+def test_wait_after_a_store_restart_is_an_outage() -> None:
+    _, page = replay((1, row()), (2, VACANT))
+    assert page["group mailer"]["outages"] == [{"since": NOON + 2, "until": None}]
+
+
 def test_dead_leader_is_reported_only_after_its_lease_expires() -> None:
     history, page = replay((1, row()), (9, row()))
     assert (page["group mailer"]["state"], page["wrong"]) == ("led", [])
