@@ -15,7 +15,7 @@ from election.clock import Clock
 from politics.leading.lease_server import LeaseServer, decode_address
 from politics.sharing.agenda import COORDINATOR_KEY, PROGRESS_KEY
 from politics.sharing.assignment_table import ItemAssignment, Session
-from politics.sharing.consumer import FINAL_REPORT_SECONDS, CoordinatorLost
+from politics.sharing.consumer import FINAL_REPORT_SECONDS, CoordinatorLost, CoordinatorRefused
 from politics.sharing.coordinator import Coordinator, Endpoint, FinishedItems, sanitize_worker_name
 from politics.sharing.item_term import Proof, SessionLease, session_validity_seconds
 from politics.sharing.progress import decode_progress
@@ -27,8 +27,10 @@ def coordinator_request() -> Iterator[None]:
     try:
         yield
     except Exception as exc:  # noqa: BLE001 - the peer may send any error class, or a malformed response
+        is_refusal = type(exc) in (LookupError, CoordinatorRefused)  # a KeyError would be a fault
+        kind = CoordinatorRefused if is_refusal else CoordinatorLost
         # Drop the traceback: it references the connection, which would stay open as long as the error lives.
-        raise CoordinatorLost(str(exc) or repr(exc)) from exc.with_traceback(None)
+        raise kind(str(exc) or repr(exc)) from exc.with_traceback(None)
 
 
 def worker_name() -> str:
@@ -122,7 +124,7 @@ class RemoteConnection:
         with coordinator_request():
             assert self._stream
             if self._stream.next_batch(max(0.05, min(self._timeout, self.proof.remaining()))) is None:
-                raise CoordinatorLost("The coordinator closed the session")
+                raise CoordinatorRefused("The coordinator closed the session")
             self._session_proof.extend(requested_at)
 
     def exchange(self, finished: FinishedItems, wanted: int) -> list[ItemAssignment] | None:

@@ -60,6 +60,10 @@ class CoordinatorLost(Exception):
     """Raised when a coordinator is unreachable or no longer leads."""
 
 
+class CoordinatorRefused(CoordinatorLost):
+    """Raised when a coordinator responds that the round or the session is over."""
+
+
 class Connection(Protocol):
     """A consumer's connection to one coordinator.
 
@@ -154,7 +158,7 @@ class Consumer:
         self._round = -1
         self._session_number = 0
         self._failures = 0
-        self._failing_since = 0.0
+        self._failing_since = math.inf  # since when requests have had no response
         self._retry_at = 0.0
         self._outage_log = LogThrottle(log, clock)
         self._stop_reason = ""
@@ -366,6 +370,7 @@ class Consumer:
 
     def _reset_failures(self) -> None:
         self._failures = 0
+        self._failing_since = math.inf
         self._outage_log.clear()
 
     def _on_connection_lost(self, connection: Connection | None, error: CoordinatorLost) -> None:
@@ -381,9 +386,11 @@ class Consumer:
             if self._failures:
                 pause = backoff(self._failures, self._rng(), first=self._policy.poll, longest=longest)
                 self._retry_at = now + pause
-            else:
-                self._failing_since = now
             self._failures += 1
+            if isinstance(error, CoordinatorRefused):  # for example, a short round ended before we joined
+                self._failing_since = math.inf
+            else:
+                self._failing_since = min(self._failing_since, now)
             duration = now - self._failing_since
         self._wakeup.set()
         if duration > WARN_AFTER_LEASES * self._policy.ttl and self._outage_log.due("no coordinator"):

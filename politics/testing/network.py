@@ -10,7 +10,7 @@ from election import LeasePolicy
 from election.clock import Clock
 from politics.sharing.assignment_table import ItemAssignment
 from politics.sharing.connections import LocalConnection
-from politics.sharing.consumer import CoordinatorLost
+from politics.sharing.consumer import CoordinatorLost, CoordinatorRefused
 from politics.sharing.coordinator import Endpoint, FinishedItems
 from politics.sharing.item_term import SessionLease, session_validity_seconds
 from politics.testing.turns import WorkerClock
@@ -43,8 +43,10 @@ class InProcessNetwork:
     def connect(self, address: str) -> PausableConnection:
         """Connect to the coordinator at `address`. Raise `CoordinatorLost` if there is none."""
         remote = self._peers.get(address)
-        if remote is None or remote.endpoint.coordinator is None:
-            raise CoordinatorLost(f"No coordinator at {address}")
+        if remote is None:
+            raise CoordinatorLost(f"No worker at {address}")
+        if remote.endpoint.coordinator is None:
+            raise CoordinatorRefused(f"No coordinator at {address}")
         return PausableConnection(remote, remote.endpoint.coordinator)
 
     def close(self) -> None:

@@ -10,6 +10,7 @@ from election import LeasePolicy
 from election.clock import SystemClock
 from election.testing import FakeClock
 from politics.sharing.assignment_table import ItemAssignment, ItemOutcome
+from politics.sharing.connections import coordinator_request
 from politics.sharing.consumer import Consumer, CoordinatorInfo, CoordinatorLost
 from politics.sharing.coordinator import FinishedItems
 from politics.sharing.item_term import ItemTerm, Proof, SessionLease
@@ -183,3 +184,27 @@ def test_stop_interrupts_a_request_to_a_hung_coordinator() -> None:
     for thread in threads:
         thread.join(SOON)
     assert stopped
+
+
+@pytest.mark.parametrize(
+    ("errors", "warns"),
+    [
+        ([TimeoutError, TimeoutError], True),
+        ([LookupError, LookupError], False),
+        ([LookupError, TimeoutError], False),
+        ([TimeoutError, LookupError, TimeoutError], False),
+        ([LookupError, TimeoutError, TimeoutError], True),
+    ],
+)
+def test_warning_needs_a_leader_that_has_not_responded(
+    caplog: pytest.LogCaptureFixture, errors: list[type[Exception]], warns: bool
+) -> None:
+    """A leader responds with `LookupError` if the round has just ended."""
+    fixture = Fixture()
+    for number, error in enumerate(errors):
+        fixture.consumer.follow(CoordinatorInfo("one", 5, number))
+        with pytest.raises(CoordinatorLost) as lost, coordinator_request():
+            raise error
+        fixture.consumer._on_connection_lost(None, lost.value)
+        fixture.clock.advance(60)
+    assert ("no response" in caplog.text) is warns
