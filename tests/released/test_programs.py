@@ -35,6 +35,7 @@ RUN = {
     "f9e8458b": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "e33a3a07": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "f3e89fc0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "246489a7": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -97,6 +98,7 @@ TEST_PATCHES = {
     "f9e8458b": {},
     "e33a3a07": {},
     "f3e89fc0": {},
+    "246489a7": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
