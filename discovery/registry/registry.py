@@ -332,7 +332,8 @@ class Registry(ServiceConsumer):
         Args:
             grace: seconds to wait for running calls after the withdrawal. By default their callers are disconnected.
                 Another `close()` ends the wait. In a coroutine, write `await asyncio.to_thread(registry.close,
-                grace=10)`, because async methods need the event loop to finish.
+                grace=10)`, because async methods need the event loop to finish. A served method that closes its
+                registry, directly or in that way, does not wait for its own call.
 
         Raises:
             BadTime: `grace` is not a duration. The registry stays open.

@@ -50,6 +50,7 @@ class MessageSocket:
         self.protocol = Protocol(role, limit)
         self.peer_closed = self._aborted = False  # which side has closed the connection
         self.in_call = False  # on a server: a call has arrived, and its response is not completely sent
+        self.call_id: object = None  # on a server: identifies the call that is being handled, if any
         self.forwarded = False  # on a client: the server proved that it listens at another address than we dialed
         self._forked = fork_detector()
         self.since = uptime()  # start of the peer's turn, plus an allowance for transfer time

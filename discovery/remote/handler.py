@@ -4,6 +4,7 @@ import logging
 import ssl
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from contextvars import ContextVar
 from typing import Any
 
 from discovery.errors import BadMessage, CannotTravel, NoSuchObject, RemoteError
@@ -22,6 +23,12 @@ log = logging.getLogger(__name__)
 
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
 """Timeout for the TLS handshake, and for the proof of a shared key."""
+
+current_call_id = ContextVar[object]("discovery_call_id", default=None)
+"""The `call_id` of the call that this code runs for. It follows an async method into its loop and `asyncio.to_thread`.
+
+It names the call and not the connection, because a task that the method starts may outlive the call.
+"""
 
 _ENCODED_NONE = b"null"
 _CALL_FIELD_TYPES = (str, str, list, dict)
@@ -67,7 +74,10 @@ class ConnectionHandler:
             request = self._greet(key)
             while True:
                 self._connection.in_call = True
+                self._connection.call_id = object()
+                current_call_id.set(self._connection.call_id)
                 self._handle_call(request)
+                self._connection.call_id = None
                 self._connection.in_call = False
                 request = self._connection.receive().body
         except (BadMessage, CannotTravel, ssl.SSLError, PermissionError) as exc:

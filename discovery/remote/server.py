@@ -26,7 +26,7 @@ from discovery.remote.auth import KeySetting, configured_key
 from discovery.remote.client import Client
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
-from discovery.remote.handler import ConnectionHandler
+from discovery.remote.handler import ConnectionHandler, current_call_id
 from discovery.remote.listener import WARNING_INTERVAL_SECONDS, Listener, own_side
 from discovery.remote.protocol import MAX_MESSAGE, ConversationState, Role
 from discovery.remote.security import TLS, Access, client_tls
@@ -115,7 +115,7 @@ class Server:
         self._codec = Codec(self._refer, self._client.resolve)
         self._keep, self._table = keep, objects.ObjectTable(keep=keep, clock=clock, host=self._host_for)
         self._async_runner = AsyncRunner()
-        self._local = threading.local()  # this thread's `.connection`, and `.near`, its local address
+        self._local = threading.local()  # `.near` is the local address of this thread's connection
         self._max_connections = max_connections
         self._max_message = max_message
         self._idle_timeout = silence
@@ -155,12 +155,12 @@ class Server:
     def calls_in_flight(self) -> int:
         """The number of calls that are being received, executed or answered."""
         with self._lock:
-            return sum(connection.in_call or connection.protocol.partial for connection in self._connections)
+            return sum(map(_has_call, self._connections))
 
     def _other_calls(self) -> int:
-        """Return `calls_in_flight`, without the call that this thread is running."""
-        is_serving = getattr(self._local, "connection", None) is not None
-        return self.calls_in_flight - int(is_serving)
+        """Return `calls_in_flight`, without the call that the current code runs for."""
+        with self._lock:
+            return sum(_has_call(connection) for connection in self._connections if not _is_own_caller(connection))
 
     def start(self) -> "Server":
         """Start listening. Idempotent.
@@ -256,9 +256,8 @@ class Server:
             self._closed = True
             self._table.clear()
             connections, listener = list(self._connections), self._listener
-        current = getattr(self._local, "connection", None)
         for connection in connections:
-            connection.abort(socket.SHUT_RD if connection is current else socket.SHUT_RDWR)
+            connection.abort(socket.SHUT_RD if _is_own_caller(connection) else socket.SHUT_RDWR)
         if listener is not None:
             listener.close()
         self._client.close()
@@ -343,7 +342,6 @@ class Server:
     def _serve_client(self, connection: MessageSocket, peer: str) -> None:
         try:
             self._local.near = own_side(connection.sock)
-            self._local.connection = connection
             handler = ConnectionHandler(
                 connection,
                 peer,
@@ -374,6 +372,16 @@ class Server:
             self._listener.close_in_child()
         for connection in list(self._connections):
             connection.close()
+
+
+def _has_call(connection: MessageSocket) -> bool:
+    return connection.in_call or connection.protocol.partial
+
+
+def _is_own_caller(connection: MessageSocket) -> bool:
+    """Return whether this connection's client is waiting for the served method that the current code belongs to."""
+    call_id = current_call_id.get()
+    return call_id is not None and connection.call_id is call_id
 
 
 def _is_idle(connection: MessageSocket) -> bool:

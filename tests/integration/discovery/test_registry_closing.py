@@ -1,5 +1,7 @@
 """`close(grace=...)`, and registries that are never closed."""
 
+import asyncio
+import contextvars
 import math
 import secrets
 import threading
@@ -115,6 +117,36 @@ def test_another_close_ends_the_wait(provider, caller, threads, call):
 def test_served_method_does_not_wait_for_itself(provider, caller):
     url = provider.register("Stop", lambda: provider.close(grace=math.inf), shared=True)
     assert caller.lookup(url, timeout=DEADLINE)() is None
+
+
+def test_served_async_method_waits_only_for_other_calls(provider, caller, threads, orders, call):
+    async def stop():
+        await asyncio.to_thread(provider.close, grace=math.inf)
+        return orders.release.is_set()
+
+    stopping = threads.submit(caller.lookup(provider.register("Stop", stop, shared=True), timeout=DEADLINE))
+    try:
+        until(lambda: not caller.services((provider.app, None, None, None)))
+        orders.release.set()
+        assert call.result(DEADLINE) == "placed"
+        assert stopping.result(DEADLINE) is True
+    finally:
+        provider.close()
+
+
+def test_task_that_outlives_its_call_counts_the_next_call_on_that_connection(provider, caller, threads, orders, caplog):
+    task_contexts = []
+
+    async def start_task():
+        task_contexts.append(contextvars.copy_context())
+
+    proxy = caller.lookup(provider.register("Orders", orders, shared=True), timeout=DEADLINE)
+    caller.lookup(provider.register("Start", start_task, shared=True), timeout=DEADLINE)()
+    call = threads.submit(proxy.place)
+    assert orders.running.wait(DEADLINE)
+    task_contexts[0].run(provider.close, grace=0)
+    assert isinstance(call.exception(DEADLINE), ConnectionLost)
+    assert "aborting" in caplog.text
 
 
 def test_invalid_grace_leaves_the_registry_open(provider):
