@@ -14,7 +14,7 @@ from discovery.registry.lending.rules import guaranteed_until
 from discovery.registry.offer import Provider
 from discovery.remote.address import Address
 from discovery.remote.async_proxy import for_asyncio
-from discovery.remote.cancellation import Wakeup
+from discovery.remote.cancellation import Wakeup, on_cancel
 from discovery.remote.client import RemoteStream
 from discovery.remote.proxy import Proxy, address_of
 from discovery.remote.threads import BlockingOperation
@@ -57,6 +57,9 @@ class Loan(Generic[T]):
     Entering it returns a proxy, or the URL of a `url=` service. A thread renews the loan every third of its `ttl`.
     `async with` returns an `AsyncProxy` instead of a proxy. A canceled task leaves the queue or returns the loan.
 
+    Each entry is a new loan, so it can be entered again after its block or after a failed entry. Entering it while it
+    is in use raises `RuntimeError`.
+
     If a call to the service fails because the loan has ended, and its error leaves the block, the block raises
     `LoanLost` from that error. A handler for the error's own class still matches. Other errors pass through unchanged.
 
@@ -83,7 +86,9 @@ class Loan(Generic[T]):
         self.provider: Provider | None = None
         self._remote_address: Address | None = None  # None for a `url=` service
         self._expires = 0.0
-        self._wakeup = Wakeup()
+        self._wakeup = Wakeup()  # of the latest entry
+        self._is_canceled = False
+        self._in_use = threading.Lock()  # never waited for
         self._returned = threading.Event()
         self._forked = fork_detector()
 
@@ -100,27 +105,58 @@ class Loan(Generic[T]):
     def cancel(self) -> None:
         """Stop waiting for the loan: entering it raises `RequestCanceled`. Thread-safe, and does not block.
 
-        A loan that has already started is not affected.
+        A loan that has already started is not affected, but it cannot be entered again.
         """
+        self._is_canceled = True
         self._wakeup.cancel()
 
     def __enter__(self) -> T:
-        target, self.provider, self._stream, requested_at, self._give_back = self._acquire(self._wakeup)
+        if not self._in_use.acquire(blocking=False):
+            raise RuntimeError(f"This loan of {self.name} is already in use. Call borrow() for each `with` block")
+        try:
+            return self._start(self._wait_for_grant())
+        except BaseException:
+            self._in_use.release()
+            raise
+
+    def _wait_for_grant(self) -> Grant:
+        self._wakeup = Wakeup()
+        on_cancel(self._wakeup.cancel)  # a canceled task ends only this entry
+        if self._is_canceled:
+            self._wakeup.cancel()
+        return self._acquire(self._wakeup)
+
+    def _start(self, grant: Grant) -> T:
+        """Replace the state of any earlier loan, and start renewing this one."""
+        target, self.provider, self._stream, requested_at, self._give_back = grant
+        self._forked = fork_detector()
+        self._remote_address = None
         if isinstance(target, Proxy):
             self._remote_address = address_of(target)
         self.address = str(self._remote_address or target)
         self._expires = guaranteed_until(requested_at, self.ttl)
+        self.reason = ""
+        self.lost.clear()
+        self._returned.clear()
         self._thread = threading.Thread(target=self._renew_until_returned, name="loan", daemon=True)
         try:
             self._thread.start()
         except BaseException:  # out of threads
+            self._returned.set()
             self._stream.drop()  # this ends the loan
             raise
         return cast(T, target)
 
     def __exit__(self, kind: object, error: object = None, *exc: object) -> None:
-        if self._forked():
-            return  # the loan belongs to the parent process
+        try:
+            if not self._forked():  # otherwise the loan belongs to the parent process
+                self._finish(kind, error)
+        finally:
+            if self._in_use.locked():  # clean-up code may exit twice
+                self._in_use.release()
+
+    def _finish(self, kind: object, error: object) -> None:
+        """Return the loan, and raise `LoanLost` if it ended before its block."""
         try:
             is_caused_by_loss = self._is_caused_by_loss(error)
             ended = self.remaining() == 0
@@ -161,7 +197,6 @@ class Loan(Generic[T]):
             return for_asyncio(await entering.result())
         except BaseException as exc:
             if not isinstance(exc, Exception):  # canceled, perhaps just as the loan was granted
-                self.cancel()
                 await self._return_async(entering.outcome, type(exc))
             raise
 
