@@ -198,10 +198,11 @@ class ServiceConsumer:
             timeout = positional_duration("timeout", *old)
         wanted = ServiceQuery.parse(url)
         length = total_seconds(ttl, "ttl", error=BadTime)
+        caller = self._borrowing.caller_id()  # now, because `async with` acquires on a thread of its own
 
         def acquire(wakeup: Wakeup) -> Grant:
             name = holder or f"{socket.gethostname()[:MAX_HOST_LENGTH]}:{os.getpid()}"
-            terms = Terms(wanted, url, length, seconds_or_forever(timeout), name)
+            terms = Terms(wanted, url, length, seconds_or_forever(timeout), name, client_id=f"{caller}/{name}")
             return self.start()._borrowing.acquire(terms, wakeup)
 
         return Loan(url, length, acquire)

@@ -63,6 +63,8 @@ class Loan(Generic[T]):
     If a call to the service fails because the loan has ended, and its error leaves the block, the block raises
     `LoanLost` from that error. A handler for the error's own class still matches. Other errors pass through unchanged.
 
+    - A generator that a method has returned can be read until the service is lent to another client: another registry,
+      thread, asyncio task or `holder`. It then raises `LoanLost`, and its `finally` block runs.
     - A method that is already running is not interrupted. Instances created before or during the loan remain callable
       by anyone with a reference.
     - A device waits for its loan to expire if the borrower exits while the owner is down, or is killed during a

@@ -2,12 +2,13 @@
 
 import logging
 import ssl
+import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Any
 
-from discovery.errors import BadMessage, CannotTravel, NoSuchObject, RemoteError
+from discovery.errors import BadMessage, CannotTravel, LoanLost, NoSuchObject, RemoteError
 from discovery.remote import objects
 from discovery.remote.async_results import ASYNC_RESULT_TYPES, AsyncRunner
 from discovery.remote.auth import SharedKey
@@ -65,6 +66,7 @@ class ConnectionHandler:
         self._codec = codec
         self._runner = runner
         self._watching = watching
+        self._lent_to_another: threading.Event | None = None  # None unless the current call was made on a loan
 
     def run(self, context: ssl.SSLContext | None, key: SharedKey | None = None) -> None:
         """Send the greeting, over TLS if `context` is given, and handle calls until the client disconnects."""
@@ -115,6 +117,7 @@ class ConnectionHandler:
         if type(request) is not list or tuple(map(type, request)) != _CALL_FIELD_TYPES:
             raise BadMessage("Malformed call. Expected [object ID, method name, args, kwargs]")
         object_id, name, args, kwargs = request
+        self._lent_to_another = self._table.stream_guard(object_id)  # first, because the loan may end at any time
         target = self._find(object_id)
         result = objects.method(target, name)(*args, **kwargs)
         if type(result) in ASYNC_RESULT_TYPES:
@@ -175,7 +178,7 @@ class ConnectionHandler:
                 self._connection.receive()  # the protocol allows only a request for the next batch
                 try:
                     with self._watching(self._connection, stream.cancel):
-                        batch = remainder.pop() if remainder else stream.next_batch()
+                        batch = remainder.pop() if remainder else self._next_batch(stream)
                     kind, body = Kind.RESULT if batch is None else Kind.BATCH, self._encode_first(batch, remainder)
                 except BaseException as exc:  # noqa: BLE001 - sent to the client
                     kind, body = Kind.ERROR, self._encode_error(exc)
@@ -183,6 +186,14 @@ class ConnectionHandler:
         finally:
             stream.left = self._connection.peer_closed
             stream.cancel()
+
+    def _next_batch(self, stream: Stream) -> list[Any] | None:
+        if self._lent_to_another is not None and self._lent_to_another.is_set():
+            raise LoanLost(
+                "This generator's loan has ended, and the service has since been lent to another client. "
+                "Read it inside its `borrow` block"
+            )
+        return stream.next_batch()
 
     def _encode_first(self, batch: list[Any] | None, remainder: list[list[Any]]) -> bytes:
         """Encode as much of `batch` as fits in one message, and push the rest onto `remainder`."""

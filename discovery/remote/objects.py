@@ -98,6 +98,7 @@ class ObjectTable:
         self._lent: dict[str, float] = {}  # ID -> expiry time
         self._expired = OrderedDict[str, str]()  # ID -> class name, oldest first
         self._barred: dict[str, Exception] = {}  # ID -> exception that calls raise
+        self._stream_guards: dict[str, threading.Event] = {}  # by the ID of a loan
         self._next_sweep = 0.0
         self.port = 0
 
@@ -141,6 +142,15 @@ class ObjectTable:
         with self._lock:
             self._objects[address.object_id] = target
         return address
+
+    def guard_streams(self, object_id: str, lent_to_another: threading.Event) -> None:
+        """Have the streams that calls to this alias return fail once the event is set. They may outlive the alias."""
+        with self._lock:
+            self._stream_guards[object_id] = lent_to_another
+
+    def stream_guard(self, object_id: str) -> threading.Event | None:
+        """Return the event that was passed to `guard_streams`, or None unless this is the ID of a running loan."""
+        return self._stream_guards.get(object_id)
 
     def bar(self, object_id: str, error: Exception | None) -> None:
         """Make calls to `object_id` raise `error`, or accept them again if `error` is None."""
@@ -232,6 +242,7 @@ class ObjectTable:
     def _remove(self, object_id: str) -> None:
         target = self._objects.pop(object_id)
         self._barred.pop(object_id, None)
+        self._stream_guards.pop(object_id, None)
         self._lent.pop(object_id, None)
         _objects.pop((object_id, self.port), None)
         if _by_identity.get(_identity(target)) == (self, object_id):

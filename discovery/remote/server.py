@@ -241,6 +241,10 @@ class Server:
             self._table.bar(address.object_id, error)
         return self._table.alias(target)
 
+    def _guard_streams(self, alone: Address, lent_to_another: threading.Event) -> None:
+        """Have the streams from the exclusive address `alone` raise `LoanLost` once the event is set."""
+        self._table.guard_streams(alone.object_id, lent_to_another)
+
     def take_back(self, alone: Address, address: Address | None) -> None:
         """Undo `lend_alone`: revoke the exclusive address `alone`, and accept calls to `address` again."""
         self._table.remove_alias(alone)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
+import secrets
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -46,10 +48,19 @@ class Borrowing:
         self._client = client
         self._status_client = status_client
         self._listening_since = 0.0
+        self._registry_id = secrets.token_hex(8)
 
     def start(self) -> None:
         """Record that the registry has started to discover services."""
         self._listening_since = uptime()
+
+    def caller_id(self) -> str:
+        """Identify the calling thread or task. Those that share a registry must still exclude each other."""
+        task_name = ""
+        with contextlib.suppress(RuntimeError):  # no event loop is running
+            if task := asyncio.current_task():
+                task_name = task.get_name()
+        return f"{self._registry_id}/{threading.get_native_id()}/{task_name}"
 
     def acquire(self, terms: Terms, wakeup: Wakeup) -> Grant:
         """Wait for a loan. See `Registry.borrow`."""

@@ -9,6 +9,9 @@ from discovery.tuples.entry import seconds_or_forever
 from election.validation import check_number
 
 MAX_HOLDER_LENGTH = 100
+CLIENT_PREFIX = "client:"
+"""Marks the client's ID among the devices of a request. Older owners ignore an unknown device, but would reject another
+argument. A borrower that sends no ID is identified by its name."""
 
 
 class LoanEndpoint:
@@ -31,7 +34,8 @@ class LoanEndpoint:
         check_ttl(ttl)
         check_number(waited, "waited", error=BadTime)
         label = printable_holder(holder)
-        return Borrower(self._queue, devices, ttl, inf if wait else 0.0, waited=waited, label=label)
+        client = next((name for name in devices if isinstance(name, str) and name.startswith(CLIENT_PREFIX)), label)
+        return Borrower(self._queue, devices, ttl, inf if wait else 0.0, waited=waited, label=label, client=client)
 
     def borrow(self, name: str, ttl: float, timeout: float | None) -> Borrower:
         """Request one service on behalf of an older release."""

@@ -39,6 +39,8 @@ class Device:
         announce: publishes whether the device is on loan, and returns the new revision.
         journal: its loan records. An object needs none, because it does not outlive its owner.
         lent_at: when it was last reserved. Of several free devices, a borrower gets the least recently lent.
+        last_client: the `Borrower.client` of its latest loan.
+        lent_to_another: set when a different client's loan starts, which ends the generators of `last_client`.
     """
 
     key: str
@@ -52,6 +54,8 @@ class Device:
     revision: int = 0
     paused: bool = False
     holder: Borrower | None = None
+    last_client: str = ""
+    lent_to_another: threading.Event = field(default_factory=threading.Event)
 
 
 class Borrower(Stream):
@@ -67,6 +71,7 @@ class Borrower(Stream):
         timeout: seconds to wait in the queue.
         waited: seconds that the borrower has already waited.
         label: the borrower's name, for display.
+        client: the same for all loans of one client, or empty if it is unknown.
         confirms: False for a borrower of an older release. Its loan starts with the first batch, which has no name.
     """
 
@@ -81,11 +86,13 @@ class Borrower(Stream):
         *,
         waited: float = 0.0,
         label: str = "",
+        client: str = "",
         confirms: bool = True,
     ) -> None:
         self.accepts = set(accepts)
         self.ttl = ttl
         self.label = label
+        self.client = client
         self.arrived_at = uptime() - waited
         self.deadline = uptime() + timeout
         self.answered = threading.Event()
@@ -226,6 +233,8 @@ class LoanQueue:
         with self._lock:
             self._check_running(borrower)
             is_new = not borrower.confirmed
+            if is_new:
+                self._end_generators_of_others(device, borrower)
             borrower.confirmed = True
             borrower.expires = uptime() + borrower.ttl
             borrower.records = {loan_id} if journal else set()
@@ -294,6 +303,18 @@ class LoanQueue:
             device.holder, borrower.device, borrower.since = borrower, device, time.time()
             device.lent_at, device.revision = uptime(), device.announce(True)
             borrower.answered.set()
+
+    def _end_generators_of_others(self, device: Device, borrower: Borrower) -> None:
+        """Keep earlier clients' generators from running in the loan that starts now. The caller holds the lock.
+
+        A reservation does not end them, because its borrower may take another owner's device instead.
+        """
+        if not borrower.client or borrower.client != device.last_client:
+            device.lent_to_another.set()
+            device.lent_to_another = threading.Event()
+            device.last_client = borrower.client
+        assert borrower.address is not None
+        self._server._guard_streams(borrower.address, device.lent_to_another)
 
     def _check_running(self, borrower: Borrower) -> None:
         if borrower.ended.is_set() or borrower.expires <= uptime():

@@ -25,6 +25,7 @@ from discovery.errors import (
     ServiceOnLoan,
 )
 from discovery.registry.lending import rules
+from discovery.registry.lending.lender import CLIENT_PREFIX
 from discovery.registry.offer import Offer, remote_address
 from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
@@ -50,6 +51,7 @@ class Terms:
     ttl: float
     timeout: float
     holder: str
+    client_id: str
 
 
 class Reservation(NamedTuple):
@@ -110,8 +112,9 @@ class LoanRequest:
     def _reserve(self, waited: float) -> Reservation:
         first = next(iter(self.offers.values()))
         ttl = self._terms.ttl
+        devices = [*self.offers, CLIENT_PREFIX + self._terms.client_id]
         try:
-            stream = self._open("request", [list(self.offers), ttl, self.queues, waited, self._terms.holder])
+            stream = self._open("request", [devices, ttl, self.queues, waited, self._terms.holder])
         except NoSuchMethod:  # an older release, which has one device per name and does not name it in the response
             timeout = None if self.queues else 0.0
             stream = self._open("borrow", [first.key, ttl, timeout])
