@@ -19,6 +19,7 @@ import decimal
 import enum
 import functools
 import json
+import logging
 import os
 import re
 import uuid
@@ -39,6 +40,7 @@ from discovery.remote.encoding.budget import (
 )
 from discovery.remote.encoding.errors import pack_error, unpack_error
 from discovery.remote.encoding.foreign import IP, ROWS, deconstruct, reconstruct
+from discovery.remote.encoding.models import has_validators, ignored_fields
 from discovery.remote.encoding.records import fields_of
 from discovery.remote.encoding.state import rebuild, state_of, unknown_fields
 from discovery.remote.encoding.values import (
@@ -54,6 +56,10 @@ from discovery.remote.encoding.values import (
 from discovery.safe_regex import MAX_PATTERN, ForeignPattern
 
 __all__ = ["MAX_DEPTH", "Codec", "Unknown", "by_text", "by_value", "describe"]
+
+log = logging.getLogger("discovery")
+_outdated_classes = set[type]()
+"""The classes whose dropped fields have been logged. Field names are no part of the key: the sender chooses them."""
 
 Refer = Callable[[Any], str | None]
 Resolve = Callable[[str], Any]
@@ -94,7 +100,8 @@ class Codec:
         refer: returns the address to send instead of an object, or None to send it by value.
         resolve: turns a received address into the object or a proxy.
         drops_unknown_fields: whether to drop the fields that a `by_value` class lacks in this process, instead of
-            raising `BadMessage`. That suits results only: an argument's new field may be a `dry_run`.
+            raising `BadMessage`. That suits results only: an argument's new field may be a `dry_run`. It logs one
+            warning for each class.
     """
 
     def __init__(self, refer: Refer, resolve: Resolve, *, drops_unknown_fields: bool = False) -> None:
@@ -260,18 +267,36 @@ def _unpack_object(body: list[Any], drops_unknown_fields: bool = False) -> Any:
         value = reconstruct(name, fields)
         return Unknown(name, fields, _state=state) if value is None else value
     try:
-        return rebuild(cls, fields, state)
+        instance = rebuild(cls, fields, state)
     except TypeError:  # comparing the fields only now costs nothing while both sides have the same class
         unknown = unknown_fields(cls, fields, state)
         if not unknown:
             raise
+    else:
+        if drops_unknown_fields and has_validators(cls):
+            _warn_of_dropped_fields(cls, ignored_fields(instance, fields))
+        return instance
     if not drops_unknown_fields:
         names = ", ".join(map(repr, unknown))
         raise BadMessage(f"The receiver's {name} has no field {names:.200}. Deploy the newer class there first")
     for field in unknown:
         fields.pop(field, None)
         state.pop(field, None)
-    return rebuild(cls, fields, state)
+    instance = rebuild(cls, fields, state)
+    _warn_of_dropped_fields(cls, unknown)
+    return instance
+
+
+def _warn_of_dropped_fields(cls: type, dropped: list[str]) -> None:
+    """They are not kept for sending back, because a provider with the older class would refuse the object."""
+    if dropped and cls not in _outdated_classes:
+        _outdated_classes.add(cls)
+        log.warning(
+            "%s arrived with fields that its class lacks in this process, so they were dropped: %.200s. "
+            "Sending such an object back resets them to their defaults. Deploy the newer class here",
+            class_name(cls),
+            ", ".join(map(repr, dropped)),
+        )
 
 
 def _isoformat(moment: Any) -> str:

@@ -9,7 +9,14 @@ import functools
 import sys
 from typing import Annotated, Any
 
-__all__ = ["can_skip_validators", "has_validators", "is_model", "restore_bookkeeping", "without_validators"]
+__all__ = [
+    "can_skip_validators",
+    "has_validators",
+    "ignored_fields",
+    "is_model",
+    "restore_bookkeeping",
+    "without_validators",
+]
 
 
 def is_model(cls: type) -> bool:
@@ -29,6 +36,20 @@ def can_skip_validators(cls: Any, fields: dict[str, Any], state: dict[str, Any])
     declared = _declared(cls).keys()
     allows_extra = is_model(cls) and cls.model_config.get("extra") == "allow"
     return declared <= {*fields, *state} and (allows_extra or fields.keys() <= declared)
+
+
+def ignored_fields(instance: Any, fields: dict[str, Any]) -> list[str]:
+    """Return the names in `fields` that pydantic has left out of the instance that it built from them."""
+    declared = _declared(type(instance))
+    if fields.keys() <= declared.keys():
+        return []
+    kept = {*declared, *getattr(instance, "__dict__", ())}
+    if is_model(type(instance)):
+        kept.update(instance.model_extra or ())
+    for field in declared.values():  # a renamed field may accept its other name
+        aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+        kept.update(alias for alias in aliases if isinstance(alias, str))
+    return [name for name in fields if name not in kept]
 
 
 def without_validators(cls: Any, fields: dict[str, Any], arguments: dict[str, Any]) -> Any:

@@ -74,6 +74,28 @@ class Tolerant:
         self.name = name
 
 
+@by_value
+class OldModel(pydantic.BaseModel):
+    name: str
+
+
+@by_value
+@pydantic.dataclasses.dataclass
+class OldValidatedData:
+    name: str
+
+
+@by_value
+class OpenModel(pydantic.BaseModel, extra="allow"):
+    name: str
+
+
+@by_value
+class RenamedModel(pydantic.BaseModel):
+    name: str
+    pretend: bool = pydantic.Field(False, validation_alias=pydantic.AliasChoices("pretend", "dry_run"))
+
+
 VERSIONS = [(OldData, NewData), (OldAttrs, NewAttrs), (OldAttrs, NewComputed), (OldTuple, NewTuple)]
 
 
@@ -98,6 +120,23 @@ def test_older_provider_names_the_class_and_the_field(old, new):
 @pytest.mark.parametrize(("old", "new"), VERSIONS)
 def test_newer_receiver_uses_the_default(old, new):
     assert ARGUMENTS.loads(sent_to(new, old("apple"))) == {"items": [new("apple")]}
+
+
+@pytest.mark.parametrize(("old", "new"), [*VERSIONS, (OldModel, NewData), (OldValidatedData, NewData)])
+def test_older_caller_warns_once_for_each_class_and_sends_back_only_its_own_fields(old, new, monkeypatch, caplog):
+    monkeypatch.setattr("discovery.remote.encoding._outdated_classes", set())
+    message = sent_to(old, new("apple"))
+    result = RESULTS.loads(message)
+    RESULTS.loads(message.replace(b"dry_run", b"another"))
+    [warning] = [line for line in caplog.messages if old.__name__ in line]
+    assert "dry_run" in warning
+    assert b"dry_run" not in RESULTS.dumps(result)
+
+
+@pytest.mark.parametrize("receiver", [NewData, OpenModel, RenamedModel])
+def test_caller_that_keeps_the_field_does_not_warn(receiver, caplog):
+    RESULTS.loads(sent_to(receiver, NewData("apple")))
+    assert receiver.__name__ not in caplog.text
 
 
 def test_pydantic_keeps_its_own_rules():
