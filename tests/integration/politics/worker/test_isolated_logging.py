@@ -21,6 +21,8 @@ log = logging.getLogger("shop")
 class Job(TokenWorker):
     def perform(self):
         log.debug("details")
+        logging.getLogger(__name__).info("named after the script")
+        logging.getLogger(Job.__module__ + ".Job").info("named after the class")
         log.info("billing %d customers", 3)
         log.warning("signing in with %s", "hunter2")
         try:
@@ -88,6 +90,11 @@ SET_UPS = {
         "logging.getLogger('shop').addHandler(logging.StreamHandler()); logging.getLogger('shop').setLevel('ERROR')",
         "log.handlers.clear(); log.setLevel(0); logging.basicConfig(level='DEBUG'); logging.disable(logging.DEBUG)",
         ["billing 3"],
+    ),
+    "the script's loggers, and a disabled one": (
+        "",
+        "logging.basicConfig(); logging.getLogger(__name__).setLevel('INFO'); log.disabled = True",
+        ["after the script", "after the class"],
     ),
     "Django with mail_admins and Sentry": (DJANGO, "", ["invoice True", "'vat' True", r"politics \['KeyError'\]"]),
 }

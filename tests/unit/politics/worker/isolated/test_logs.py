@@ -5,6 +5,7 @@ import logging
 import logging.handlers
 import socket
 import sys
+import types
 import uuid
 
 import pytest
@@ -95,3 +96,50 @@ def test_broken_handler_does_not_end_the_log(logger, forwarding):
         stand_in(logger.name).handle(record(logger, ""))
         stand_in(logger.name).handle(record(logger, "later"))
     assert messages(logger) == ["later"]
+
+
+def warnings_about(logger, caplog):
+    return [line for line in caplog.messages if logger.name in line]
+
+
+@pytest.mark.parametrize("place", ["logger", "handler"])
+def test_filter_that_raises_withholds_the_message_and_warns_once(logger, forwarding, caplog, place):
+    def broken_mask(record):
+        raise ValueError(record.msg)
+
+    child = logger.getChild("bank")
+    child.addHandler(logging.handlers.BufferingHandler(100))
+    with forwarding() as stand_in:
+        for message in ("password hunter2", "hunter2 again"):
+            secret = record(child, message)
+            stand_in(child.name).handle(secret)
+            stand_in(logger.name).handle(secret)
+        {"logger": child, "handler": child.handlers[0]}[place].addFilter(broken_mask)
+    assert messages(child) == messages(logger) == []
+    [warning] = warnings_about(child, caplog)
+    assert f"{__file__}:1" in warning
+    assert "hunter2" not in caplog.text
+
+
+def test_handler_that_raises_is_reported_and_the_parent_logger_gets_the_message(logger, forwarding, caplog):
+    child = logger.getChild("bank")
+    child.addHandler(logging.Handler())  # its `emit` raises
+    with forwarding() as stand_in:
+        paid = record(child, "paid")
+        stand_in(child.name).handle(paid)
+        stand_in(logger.name).handle(paid)
+    assert messages(logger) == ["paid"]
+    [warning] = warnings_about(child, caplog)
+    assert "NotImplementedError" in warning
+
+
+def test_record_that_the_worker_cannot_load_is_reported(logger, forwarding, caplog, monkeypatch):
+    plugin = types.ModuleType("only_in_the_run")
+    plugin.Order = type("Order", (), {"__module__": plugin.__name__})
+    with forwarding() as stand_in, monkeypatch.context() as in_the_run:
+        in_the_run.setitem(sys.modules, plugin.__name__, plugin)
+        paid = record(logger, "paid")
+        paid.order = plugin.Order()
+        stand_in(logger.name).handle(paid)
+    [warning] = warnings_about(logger, caplog)
+    assert "ModuleNotFoundError" in warning
