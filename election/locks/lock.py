@@ -4,7 +4,7 @@ import functools
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from typing import ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Never, ParamSpec, TypeVar, cast
 
 from election.candidate import Plan
 from election.cell import decode_for_report
@@ -13,18 +13,22 @@ from election.durations import Duration, to_seconds, total_seconds
 from election.errors import BadPolicy, NotElected
 from election.lease import LeasePolicy, reject_fast_failover
 from election.locks import with_blocks
+from election.locks.mistakes import warn_of_deferred_body, warn_of_name_template
 from election.locks.rules import is_locked
 from election.locks.shared_lease import LockCandidate, SharedCandidate
 from election.locks.waiting import COROUTINE_ADVICE, Acquisition, WaitStrategy, inherit_metadata
 from election.record import check_name, shorten_name
 from election.register import Register, with_default_methods
 from election.rules import View
+from election.runtime.callables import name_of
 from election.runtime.greenlets import in_event_loop
+from election.runtime.missing_method import MissingMethod
 from election.stores.default_store import choose_store, open_shared_store
 from election.term import LeaseTerm
 from election.validation import check_number
 
 MAX_PERMITS = 1000
+_BLOCKING_ADVICE = "acquire() waits for the lock. To try once, write acquire(timeout=0) and catch NotElected"
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -75,6 +79,7 @@ class Lock:
         timeout: Duration | None = None,
         fast_failover: bool = False,
     ) -> None:
+        _reject_bare_decorator(name)
         if self._candidate_class is SharedCandidate:
             reject_fast_failover(fast_failover, "A shared lock")
         self.name = check_name(shorten_name(name))
@@ -86,7 +91,7 @@ class Lock:
         if store is not None:
             self._register()  # validates the URL
 
-    def acquire(self, timeout: Duration | None = None) -> LeaseTerm:
+    def acquire(self, timeout: Duration | None = None, **unknown: Never) -> LeaseTerm:
         """Block until the lock is acquired, and return its term. The term is also a context manager.
 
         Release the lock with `term.resign()`, from any thread. After Ctrl-C, nothing is held.
@@ -104,7 +109,14 @@ class Lock:
             StoreUnavailable: the store did not respond in time.
             BadRecord: the store holds something other than a lease under this name.
         """
+        if unknown:  # checked here, because a Ctrl-C in a decorator could leave the lock held
+            raise TypeError(f"Unknown option {', '.join(unknown)}. {_BLOCKING_ADVICE}")
+        if isinstance(timeout, bool):
+            raise BadPolicy(f"timeout must be a duration, not {timeout}. {_BLOCKING_ADVICE}")
         return self.wait_for(self.timeout if timeout is None else _checked_timeout(timeout))
+
+    if not TYPE_CHECKING:
+        release = MissingMethod("Use `with lock:`, or keep term = lock.acquire() and call term.resign()")
 
     def wait_for(
         self, timeout: Duration | None, *, plan: Plan = inherit_metadata, waiting: WaitStrategy | None = None
@@ -193,14 +205,19 @@ class Lock:
             raise BadPolicy(
                 f"{function!r} is a generator, so it would run after the lock is released. Take the lock inside it"
             )
+        warn_of_name_template(self.name, function)
 
         def call(*args: P.args, **kwargs: P.kwargs) -> R:
             with self:
-                return function(*args, **kwargs)
+                result = function(*args, **kwargs)
+                warn_of_deferred_body(self.name, function, result)
+                return result
 
         async def call_async(*args: P.args, **kwargs: P.kwargs) -> object:
             async with self:
-                return await cast(Awaitable[object], function(*args, **kwargs))
+                result = await cast(Awaitable[object], function(*args, **kwargs))
+                warn_of_deferred_body(self.name, function, result)
+                return result
 
         wrapper = cast(Callable[P, R], call_async) if inspect.iscoroutinefunction(function) else call
         return functools.wraps(function)(wrapper)
@@ -288,6 +305,11 @@ class ReadWriteLock:
 
     def __repr__(self) -> str:
         return f"<ReadWriteLock {self.name!r}>"
+
+
+def _reject_bare_decorator(name: object) -> None:
+    if callable(name) and not isinstance(name, str):
+        raise BadPolicy(f"The lock on {name_of(name)} needs a name. Write @exclusive({name_of(name)!r})")
 
 
 def _checked_timeout(timeout: Duration | None) -> float | None:

@@ -1,0 +1,64 @@
+"""Reads the signatures of the application's functions, and looks through their decorators."""
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+MAX_LAYERS = 100
+"""Ends the search if `__wrapped__` forms a cycle."""
+
+
+class Layer(NamedTuple):
+    """One of the callables that a call passes through."""
+
+    function: Callable[..., object]
+    bound_arguments: int
+    """How many positional arguments the partials and bound methods around it put before the caller's."""
+
+
+def signature(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return a function's signature without evaluating annotations, which may use `TYPE_CHECKING` imports."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
+def own_parameters(function: Callable[..., object]) -> list[inspect.Parameter]:
+    """Return the parameters of a function itself, not of what it wraps. The list is empty if they are unknown."""
+    try:
+        return list(signature(function, follow_wrapped=False).parameters.values())
+    except (TypeError, ValueError):  # some C functions have no signature
+        return []
+
+
+def layers_of(function: Any) -> Iterator[Layer]:
+    """Yield a callable and then what it wraps, from the outside in. A decorator must use `functools.wraps`."""
+    bound_arguments = 0
+    for _ in range(MAX_LAYERS):
+        yield Layer(function, bound_arguments)
+        if isinstance(function, functools.partial):
+            bound_arguments += len(function.args)
+            function = function.func
+        elif inspect.ismethod(function):
+            bound_arguments += 1
+            function = function.__func__
+        elif hasattr(function, "__wrapped__"):
+            function = function.__wrapped__
+        elif inspect.isfunction(type(function).__call__):
+            function = function.__call__
+        else:
+            return
+
+
+def innermost(function: Callable[..., object]) -> Callable[..., object]:
+    """Return the function that the application wrote, inside its decorators, partials and bound methods."""
+    return list(layers_of(function))[-1].function
+
+
+def name_of(function: Callable[..., object]) -> str:
+    """Return a callable's name for a message. Its `repr` may show arguments, such as a password."""
+    return getattr(innermost(function), "__qualname__", type(function).__name__)
