@@ -9,6 +9,9 @@ class WorkTerm(Protocol):
     """The part of `politics.Term` that the runtime uses."""
 
     @property
+    def name(self) -> str: ...
+
+    @property
     def label(self) -> str: ...
 
     @property

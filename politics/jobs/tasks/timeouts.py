@@ -7,6 +7,7 @@ So an async task is cancelled, and any other task is stopped by exiting its proc
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import signal
 from collections.abc import Coroutine, Iterator
@@ -55,13 +56,14 @@ class TaskTerm:
         loop = asyncio.get_running_loop()
         task = asyncio.current_task()
         assert task is not None
-        unsubscribe = self.lost.subscribe(lambda: loop.call_soon_threadsafe(task.cancel))
+        unsubscribe = self.lost.subscribe(functools.partial(loop.call_soon_threadsafe, task.cancel))
         if self.lost.is_set():  # while it was waiting for the loop
             task.cancel()
         try:
             return await work
         finally:
             unsubscribe()
+            del task, unsubscribe  # see `SharedLoop.wait`
 
 
 @contextlib.contextmanager
