@@ -24,6 +24,7 @@ from election.clock import LostEvent, SystemClock
 from election.durations import Duration
 from politics.leading.leader_loop import LeaderLoop, Options, pause_after_term, report_term
 from politics.runtime.outcome import classify
+from politics.runtime.term_parameter import report_term_parameter
 from politics.runtime.user_code import async_user_code
 from politics.runtime.validation import accepting_term, is_async
 from politics.worker.streak import FailureStreak
@@ -268,6 +269,7 @@ async def work_while_leading(
     """
     require_async(name, work)
     job = accepting_term(work, "term")
+    report_term_parameter(name, work, "term")
     failures = 0
     poll = LeasePolicy(ttl=options.get("lease_ttl", 10.0)).poll
     streak = FailureStreak(SystemClock())

@@ -6,8 +6,9 @@ An attribute only causes a warning, because it may belong to the application. A 
 import functools
 import inspect
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
+from election.runtime.missing_method import MissingMethod
 from politics._compat.subclasses import uses_attribute
 from politics.runtime.ignored_settings import warn_ignored
 
@@ -19,7 +20,10 @@ SETTING_FOR = {
     "crontab": "schedule",
     "every": "iteration_length",
     "interval": "iteration_length",
+    "interval_seconds": "iteration_length",
     "period": "iteration_length",
+    "run_every": "iteration_length",
+    "retry": "on_error",
     "retries": "on_error",
     "max_retries": "on_error",
     "backoff": "on_error",
@@ -66,6 +70,8 @@ def advise_on_keywords(keywords: Mapping[str, object], known: Collection[str]) -
         return f"Write every(timedelta({units})), or pass text such as '5m'"
     if "expression" in known and _CRON_FIELDS.intersection(unknown):
         return "Write a cron expression, as in cron('30 3 * * *') for 03:30 every day"
+    if "args" in unknown or "kwargs" in unknown:
+        return "Bind the job's arguments with functools.partial(function, ...). In a Scheduler, also pass name="
     if "isolate_runs" in unknown:
         return "Only TokenWorker and Scheduler support isolate_runs"
     for name in unknown:
@@ -88,21 +94,11 @@ def advising_on_keywords(method: Callable[P, T]) -> Callable[P, T]:
     return advising
 
 
-class OtherVerb:
+class OtherVerb(MissingMethod):
     """Stands for `run` on a worker or `process` on a `Scheduler`. It is missing, but the error names the right one."""
 
     def __init__(self, right: str) -> None:
-        self._right = right
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._owner: Any = owner
-        self._name = name
-
-    def __get__(self, instance: object, cls: type) -> Any:
-        later_bases = super(self._owner, cls if instance is None else instance)
-        if hasattr(later_bases, self._name):  # the application's own mixin, such as `threading.Thread`
-            return getattr(later_bases, self._name)
-        raise AttributeError(f"{cls.__name__} has no {self._name}(). Call {self._right}(), which blocks, or start()")
+        super().__init__(f"Call {right}(), which blocks, or start()")
 
 
 def _spelling(name: str) -> str:

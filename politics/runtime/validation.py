@@ -1,11 +1,9 @@
 """Start-up checks for mistakes in a worker class that would otherwise lose its job silently."""
 
-import contextlib
 import difflib
 import functools
 import inspect
 import logging
-import sys
 from collections.abc import Callable, Container, Iterable, Sequence
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -13,11 +11,13 @@ from weakref import WeakValueDictionary
 
 from election import BadPolicy
 from election.durations import YEAR_SECONDS, to_seconds
+from election.runtime.callables import signature
 from election.runtime.greenlets import in_event_loop
 from politics._compat.subclasses import is_application_attribute, is_time_limit, may_be_application_name
 from politics.runtime.familiar_names import warn_of_familiar_attributes
 from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
 from politics.runtime.stack import package_of
+from politics.runtime.term_parameter import check_call, keeps_default, report_term_parameter
 
 log = logging.getLogger("politics")
 
@@ -97,33 +97,12 @@ def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] =
         takes_work = "work" in signature(base.process).parameters
         raise BadPolicy(f"{name} has no job. Override {call}" + (" or pass process(work)" if takes_work else ""))
     try:
-        job = accepting_term(job, *arguments)
+        checked = accepting_term(job, *arguments)
     except TypeError as exc:  # otherwise every iteration would fail, perhaps first at 3 a.m.
         raise BadPolicy(f"{name} calls its job as {call}, which fails: {exc}") from exc
+    report_term_parameter(worker.group, job, *arguments)
     _warn_if_class_redefined(worker)
-    return job
-
-
-def signature(function: Callable[..., object], *, follow_wrapped: bool = True) -> inspect.Signature:
-    """Return a function's signature without evaluating annotations, which may use `TYPE_CHECKING` imports."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
-
-
-def check_call(function: Callable[..., object], *arguments: str) -> None:
-    """Raise `TypeError` if `function` cannot accept these positional arguments.
-
-    If a decorator's wrapper takes `*args`, the wrapped function is checked too. It may have extra parameters, because
-    the decorator may supply them.
-    """
-    with contextlib.suppress(ValueError):  # some C functions have no signature
-        outer = signature(function, follow_wrapped=False)
-        outer.bind(*arguments)
-        if any(parameter.kind is parameter.VAR_POSITIONAL for parameter in outer.parameters.values()):
-            signature(function).bind_partial(*arguments)
+    return checked
 
 
 class WithoutTerm:
@@ -140,6 +119,8 @@ class WithoutTerm:
 def accepting_term(job: Callable[..., T], *arguments: str) -> Callable[..., T]:
     """Return a callable that takes these arguments, and passes the last one, the term, only if `job` accepts it.
 
+    If the term would replace a default, `term_parameter.py` decides.
+
     Raises:
         TypeError: the job cannot be called either way.
     """
@@ -152,6 +133,8 @@ def accepting_term(job: Callable[..., T], *arguments: str) -> Callable[..., T]:
             raise problem from None
         if arguments[:-1] and "term" in signature(job).parameters:  # it would get the shard or bucket in its place
             raise
+        return WithoutTerm(job)
+    if keeps_default(job, *arguments):
         return WithoutTerm(job)
     return job
 

@@ -21,6 +21,7 @@ from election.clock import SystemClock
 from election.lease import reject_fast_failover
 from election.record import State
 from election.rules import View
+from election.runtime.callables import signature
 from election.runtime.forks import fork_detector
 from election.runtime.loggers import warn_once
 from election.stores import address_of
@@ -28,7 +29,6 @@ from election.term import Note
 from election.validation import check_number
 from politics.leading.leader_loop import LeaderLoop, Options
 from politics.runtime.run import stop_runs
-from politics.runtime.validation import signature
 from politics.settings import find_store
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint

@@ -23,6 +23,9 @@ def make(base: type = TokenWorker, /, **attributes: Any) -> Any:
         ("cron", "0 3 * * *", "schedule"),
         ("every", 86400, "iteration_length"),
         ("interval", timedelta(days=1), "iteration_length"),
+        ("interval_seconds", 30, "iteration_length"),
+        ("run_every", timedelta(days=1), "iteration_length"),
+        ("retry", Retry(), "on_error="),
         ("retries", 3, "Retry("),
         ("timeout", "5m", "time_limit"),
         ("tz", ZoneInfo("Europe/Berlin"), "timezone"),
@@ -65,6 +68,8 @@ def test_sticky_false_with_a_schedule_is_reported(caplog: pytest.LogCaptureFixtu
         (lambda jobs: jobs.every(seconds=30, hours=1), "timedelta(hours=1, seconds=30)"),
         (lambda jobs: jobs.every(60, timeout=5), "time_limit"),
         (lambda jobs: jobs.cron("@daily", retries=3), "on_error=Retry("),
+        (lambda jobs: jobs.every(60, args=["north"]), "partial"),
+        (lambda jobs: jobs.cron("@daily", kwargs={"site": "north"}), "partial"),
         (lambda jobs: jobs.cron(hour=3), "* * *"),
         (lambda _: Scheduler("shop", tz="UTC"), "write timezone"),
         (lambda _: TokenWorker(group="billing", cron="@daily"), "write schedule"),
@@ -95,6 +100,11 @@ def test_wrong_verb_names_the_right_one() -> None:
         make().run()
     with pytest.raises(AttributeError, match=r"run\(\)"):
         Scheduler("shop").process()
+
+
+def test_add_job_names_the_decorators() -> None:
+    with pytest.raises(AttributeError, match=r"jobs\.every"):
+        Scheduler("shop").add_job  # noqa: B018
 
 
 def test_run_of_a_later_base_class_is_still_found() -> None:

@@ -1,0 +1,140 @@
+"""Decides whether the term may replace the default of a job's parameter, and tells the user.
+
+The term is passed by position, so it would become `dry_run` in `def report(dry_run=False)`. The first rule that applies
+decides:
+
+1. A job gets the term if it needs the argument, or has a parameter that is named `term` or annotated as one.
+2. A default that is plain data is kept, and the job gets no term.
+3. Any other default is replaced, with a warning. It may be `lease=None`, and that job must not lose its checks.
+
+A decorator that takes `*args` is assumed to pass them on unchanged.
+"""
+
+import contextlib
+import datetime
+import enum
+import logging
+import numbers
+import re
+import uuid
+from collections.abc import Callable, Mapping
+from inspect import Parameter
+from pathlib import PurePath
+from typing import ForwardRef, get_args
+
+from election.runtime.callables import innermost, layers_of, name_of, own_parameters, signature
+from election.runtime.loggers import enable_loggers, warn_once
+
+log = logging.getLogger("politics")
+
+BOUND_METHOD_ADVICE = "Register the method of an instance, as in jobs.every(60)(instance.method), or use a function"
+
+_TERM_CLASSES = {"Term", "AsyncTerm", "LeaseTerm"}
+"""By name, because higher layers define some of them, and an annotation may be text."""
+_PLAIN_VALUES = (str, bytes, numbers.Number, enum.Enum, PurePath, uuid.UUID)
+_PLAIN_TIMES = (datetime.date, datetime.time, datetime.timedelta, datetime.tzinfo)
+_PLAIN_COLLECTIONS = (tuple, list, set, frozenset, dict, range)
+
+
+def check_call(function: Callable[..., object], *arguments: str) -> None:
+    """Raise `TypeError` if `function` cannot accept these positional arguments.
+
+    If a decorator's wrapper takes `*args`, the wrapped function is checked too. It may have extra parameters, because
+    the decorator may supply them.
+    """
+    with contextlib.suppress(ValueError):  # some C functions have no signature
+        outer = signature(function, follow_wrapped=False)
+        outer.bind(*arguments)
+        if any(parameter.kind is parameter.VAR_POSITIONAL for parameter in outer.parameters.values()):
+            signature(function).bind_partial(*arguments)
+
+
+def keeps_default(job: Callable[..., object], *arguments: str) -> bool:
+    """Return whether to call a job that accepts these arguments without the last one, the term."""
+    parameter = _parameter_at(job, len(arguments) - 1)
+    return parameter is not None and _is_plain_data(parameter.default) and not _term_parameters(job)
+
+
+def lacks_instance(job: Callable[..., object]) -> bool:
+    """Return whether the job is a method that would get its first argument as `self` or `cls`."""
+    scope = name_of(job).rpartition(".")[0]
+    is_in_class = bool(scope) and not scope.endswith(">")  # as `<locals>` does
+    parameter = _parameter_at(job, 0)
+    return is_in_class and parameter is not None and parameter.name in ("self", "cls")
+
+
+def report_term_parameter(group: str, job: Callable[..., object], *arguments: str) -> None:
+    """Log one line if the last argument, the term, meets a parameter that may not be meant for it."""
+    try:
+        check_call(job, *arguments)
+    except TypeError:  # the job takes no term
+        return
+    parameter = _parameter_at(job, len(arguments) - 1)
+    if parameter is None:
+        return
+    name = parameter.name
+    level = logging.WARNING
+    if lacks_instance(job):
+        text = f"is a method without an instance, so it gets the term as {name}. {BOUND_METHOD_ADVICE}"
+    elif parameter.default is parameter.empty:
+        return
+    elif keeps_default(job, *arguments):
+        level = logging.INFO
+        text = f"keeps the default of {name}, and gets no term. If it needs the term, add a parameter term before it"
+    elif intended := _term_parameters(job):
+        is_decorated = any(hasattr(layer.function, "__wrapped__") for layer in layers_of(job))
+        if name in intended or is_decorated:  # a decorator may supply the earlier arguments
+            return
+        text = f"gets the term as {name}, because it is passed by position. Move {intended[0]} before {name}"
+    else:
+        text = (
+            f"gets the term as {name}, instead of its default. If you want the term, name the parameter term or "
+            f"annotate it as Term. To keep the default, make it keyword-only: (*, {name}=...)"
+        )
+    enable_loggers()
+    warn_once(log, "%s: %s %s", group, name_of(job), text, level=level)
+
+
+def _parameter_at(job: Callable[..., object], position: int) -> Parameter | None:
+    """Return the first named parameter that the argument at this position reaches, if there is one."""
+    for function, bound_arguments in layers_of(job):
+        parameters = own_parameters(function)
+        positional = [each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
+        if bound_arguments + position < len(positional):
+            return positional[bound_arguments + position]
+    return None
+
+
+def _term_parameters(job: Callable[..., object]) -> list[str]:
+    """Return the names of the parameters that ask for a term, in the job and in its decorators."""
+    namespace = getattr(innermost(job), "__globals__", {})
+    names = []
+    for function, bound_arguments in layers_of(job):
+        for parameter in own_parameters(function)[bound_arguments:]:
+            if parameter.name in ("term", "_term") or _mentions_term(parameter.annotation, namespace):
+                names.append(parameter.name)
+    return names
+
+
+def _mentions_term(annotation: object, namespace: Mapping[str, object]) -> bool:
+    """Return whether an annotation is a term class, or a union with one. Text is looked up, but never evaluated."""
+    if isinstance(annotation, ForwardRef):
+        annotation = annotation.__forward_arg__
+    if isinstance(annotation, str):
+        return any(_names_term(word, namespace) for word in re.findall(r"\w+", annotation))
+    if isinstance(annotation, type):
+        ours = [cls for cls in annotation.__mro__ if cls.__module__.partition(".")[0] in ("politics", "election")]
+        return any(cls.__name__ in _TERM_CLASSES for cls in ours)
+    return any(_mentions_term(argument, namespace) for argument in get_args(annotation))
+
+
+def _names_term(word: str, namespace: Mapping[str, object]) -> bool:
+    if word in namespace:  # an alias of our class, or the application's own `Term`
+        return _mentions_term(namespace[word], {})
+    return word in _TERM_CLASSES  # imported under `TYPE_CHECKING`, or written as `politics.Term`
+
+
+def _is_plain_data(value: object) -> bool:
+    cls = type(value)  # `isinstance` would evaluate a lazy proxy
+    # A subclass of a collection does not count: a named tuple with a `fence` may stand in for a term.
+    return issubclass(cls, _PLAIN_VALUES + _PLAIN_TIMES) or cls in _PLAIN_COLLECTIONS

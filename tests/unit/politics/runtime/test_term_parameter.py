@@ -1,0 +1,186 @@
+"""The term never replaces a default, or `self`, in silence."""
+
+import asyncio
+import functools
+import logging
+from datetime import timedelta
+from decimal import Decimal
+from pathlib import Path
+from typing import Optional
+
+import pytest
+
+from politics import BadPolicy, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
+from politics.leading import work_while_leading
+from politics.runtime.term_parameter import report_term_parameter
+from politics.runtime.validation import accepting_term
+from politics.testing import FakeTerm
+
+TERM = FakeTerm()
+Lease = Term
+
+
+@pytest.fixture
+def call(own_log):
+    """Returns a job's result, and the levels of what is logged about it."""
+    own_log.set_level(logging.INFO, "politics")
+
+    def call(job):
+        report_term_parameter("shop/job", job, "term")
+        return accepting_term(job, "term")(TERM), [record.levelname for record in own_log.records]
+
+    return call
+
+
+def passing_on(function):
+    return functools.wraps(function)(lambda *args, **options: function(*args, **options))
+
+
+def with_session(function):
+    return functools.wraps(function)(lambda *args: function("session", *args))
+
+
+def taking_the_term(function):
+    return functools.wraps(function)(lambda lease: lease)
+
+
+class Report:
+    @passing_on
+    def __call__(self, site="north"):
+        return site
+
+    def send(self):
+        return self
+
+    def send_checked(self, term):
+        return term
+
+
+@pytest.mark.parametrize("default", [False, 0, 1.5, "", b"", (), ["a"], {}, timedelta(1), Decimal(1), Path("out")])
+def test_plain_default_is_kept(call, default):
+    assert call(lambda search_term=default: search_term) == (default, ["INFO"])
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        passing_on(passing_on(lambda site="north": site)),
+        functools.cache(lambda site="north": site),
+        functools.partial(lambda db, site="north": site, "db"),
+        functools.partial(passing_on(lambda db, site="north": site), "db"),
+        Report(),
+    ],
+)
+def test_default_is_found_through_wrappers(call, job):
+    assert call(job) == ("north", ["INFO"])
+
+
+def test_default_that_a_partial_has_replaced_is_not_reported(call):
+    assert call(functools.partial(lambda site=None: site, site="south")) == ("south", [])
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        lambda lease, dry_run=False: lease,
+        lambda term=None: term,
+        lambda term=False: term,
+        lambda *arguments: arguments[0],
+        lambda self: self,
+        with_session(lambda session="default", term=None: term),
+        passing_on(taking_the_term(lambda limit=10: limit)),
+        Report().send_checked,
+    ],
+)
+def test_job_that_asks_for_the_term_gets_it_quietly(call, job):
+    assert call(job) == (TERM, [])
+
+
+@pytest.mark.parametrize(
+    ("annotation", "logged"),
+    [
+        (Term | None, []),
+        (Optional["Term"], []),
+        ("Lease | None", []),
+        ("politics.AsyncTerm", []),
+        ("PaymentTerm | None", ["WARNING"]),
+        (type("Term", (), {}), ["WARNING"]),
+    ],
+)
+def test_only_our_term_counts_as_an_annotation(call, annotation, logged):
+    def job(lease=None):
+        return lease
+
+    job.__annotations__ = {"lease": annotation}
+    assert call(job) == (TERM, logged)
+
+
+@pytest.mark.parametrize("default", [None, FakeTerm(), object()])
+def test_other_default_is_replaced_with_a_warning(call, default, own_log):
+    assert call(lambda lease=default: lease) == (TERM, ["WARNING"])
+    assert "(*, lease=" in own_log.text
+
+
+def test_term_after_another_default_is_reported(call):
+    assert call(lambda dry_run=False, term=None: dry_run) == (TERM, ["WARNING"])
+
+
+@pytest.mark.parametrize("job", [Report.send, passing_on(Report.send)])
+def test_method_without_an_instance_runs_with_a_warning(call, job, own_log):
+    assert call(job) == (TERM, ["WARNING"])
+    assert "Report.send" in own_log.text
+
+
+def test_method_that_cannot_be_called_names_the_fix():
+    with pytest.raises(BadPolicy, match="instance"):
+        Scheduler("shop").every(60)(Report.send_checked)
+
+
+@pytest.mark.parametrize(
+    ("base", "options"), [(TokenWorker, {}), (StaticQueueWorker, {"buckets": 1}), (ShardWorker, {"shards": 1})]
+)
+def test_perform_keeps_its_default(fake_clock, own_log, base, options):
+    own_log.set_level(logging.INFO, "politics")
+    seen = []
+
+    def perform(self, dry_run=False):
+        seen.append(dry_run)
+
+    def perform_part(self, number=0, dry_run=False):
+        seen.append(dry_run)
+
+    type("Job", (base,), {"perform": perform_part if options else perform})(group="job", **options).start()
+    fake_clock.advance(50)
+    assert seen == [False]
+    assert own_log.text.count("dry_run") == 1
+
+
+def test_scheduler_reports_once_at_start_up_and_hides_the_value(fake_clock, own_log):
+    seen = []
+    jobs = Scheduler("shop")
+    jobs.every(10, name="sync")(lambda api_key="s3cret": seen.append(api_key))
+    own_log.set_level(logging.INFO, "politics")
+    jobs.start()
+    fake_clock.advance(25)
+    assert set(seen) == {"s3cret"}
+    (line,) = [line for line in own_log.messages if "api_key" in line]
+    assert "shop/sync" in line
+    assert "s3cret" not in line
+
+
+def test_work_while_leading_keeps_a_default(own_log):
+    own_log.set_level(logging.INFO, "politics")
+
+    async def main():
+        seen = asyncio.Queue()
+
+        async def job(dry_run=False):
+            await seen.put(dry_run)
+
+        async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+            task = tasks.create_task(work_while_leading("job", job, store="memory://kept default"))
+            assert await seen.get() is False
+            task.cancel()
+
+    asyncio.run(main())
+    assert own_log.text.count("dry_run") == 1
