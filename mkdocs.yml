@@ -54,6 +54,11 @@ nav:
       - Tuple spaces and rings: docs/tuples.md
   - Reference:
       - Command line: docs/cli.md
+      - Schedules reference: docs/schedules-reference.md
+      - Failures reference: docs/failures-reference.md
+      - Locks reference: docs/locks-reference.md
+      - Leases reference: docs/leases-reference.md
+      - asyncio reference: docs/asyncio-reference.md
       - docs/reference/politics.md
       - docs/reference/politics.leading.md
       - docs/reference/politics.sharing.feeds.md
