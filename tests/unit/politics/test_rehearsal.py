@@ -4,6 +4,7 @@ import asyncio
 import io
 import logging
 import pdb
+import shutil
 import subprocess
 import sys
 import threading
@@ -354,10 +355,11 @@ def test_existing_threads_keep_the_real_clock() -> None:
 def test_documented_examples_pass_in_a_fresh_pytest(tmp_path: Path) -> None:
     for number, block in enumerate(blocks(ROOT / "docs/testing.md")):
         (tmp_path / f"test_{number}.py").write_text(block)
+    shutil.copytree(ROOT / "examples/shop/shop", tmp_path / "shop")
     # A separate base directory, because concurrent pytest runs race to clean up the shared one.
     command = [sys.executable, "-m", "pytest", "-W", "error", "--basetemp", tmp_path / "temp", tmp_path]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
-    assert "5 passed" in done.stdout, done.stdout + done.stderr
+    assert "10 passed" in done.stdout, done.stdout + done.stderr
 
 
 def test_plugin_has_the_documented_name(request: pytest.FixtureRequest) -> None:
