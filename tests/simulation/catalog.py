@@ -13,6 +13,7 @@ from tests.simulation import (
     crash_marks,
     crashes,
     failing_hosts,
+    first_ticks,
     flushes,
     isolated_runs,
     isolation,
@@ -49,7 +50,7 @@ CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharin
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT + cancels.CAUGHT
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
-CAUGHT += replacements.CAUGHT
+CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -83,6 +84,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *replacements.SIMULATIONS,
     *flushes.SIMULATIONS,
     *isolated_runs.SIMULATIONS,
+    *first_ticks.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(
