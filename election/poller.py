@@ -90,6 +90,7 @@ class LeasePoller:
         self._reset_if_forked()
         forked = self._forked  # keep this one: a child must not use or close its parent's subscription
         hints = self._register.watch(self.name, self.nudge)
+        has_closed_hints = False
         nudged = True  # the view may be old, so the first poll reads the whole record
         try:
             while True:
@@ -104,9 +105,17 @@ class LeasePoller:
                 except StoreUnavailable as exc:
                     if stop.is_set() or remaining() <= 0:
                         return
-                    self._clock.wait(self._wake, min(self._outage.record_failure(exc), remaining()))
+                    pause = self._outage.record_failure(exc)
+                    if hints and self._outage.refused:  # their connection would keep trying to log in
+                        hints.close()
+                        hints = None
+                        has_closed_hints = True
+                    self._clock.wait(self._wake, min(pause, remaining()))
                     continue
                 self._outage.record_success()
+                if has_closed_hints:
+                    hints = self._register.watch(self.name, self.nudge)
+                    has_closed_hints = False
                 yield found
                 if remaining() <= 0:
                     return
@@ -181,3 +190,9 @@ class LeasePoller:
 
     def _has_leader(self, record: Record) -> bool:
         return record.state is State.HELD and self._clock.now() < self.view.free_at(self.policy)
+
+
+def outage_of(poller: LeasePoller) -> OutageTracker:
+    """Return a candidate's outage tracker in this process. A method would become part of `Candidate`'s API."""
+    poller._reset_if_forked()
+    return poller._outage

@@ -28,6 +28,11 @@ from election.errors import StoreUnavailable, StoreUnusable
 from election.events import Event, EventKind, OnEvent, emit_event
 
 MAX_THROTTLED_PROBLEMS = 100
+REFUSAL_PAUSES_SECONDS = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0)
+"""The pauses between attempts at a store that refuses us, each of which is a failed login. The last pause repeats.
+
+The others add up to a minute, so that the error is logged every minute from the start.
+"""
 
 
 @dataclass
@@ -125,6 +130,8 @@ class OutageTracker:
         """Whether the store has ever responded."""
         self.failures = 0
         """The number of consecutive failures; 0 while the store is up."""
+        self._refusals = 0
+        self._on_refusal: Callable[[bool], None] | None = None
         self._log = log
         self._name = name
         self._store = store
@@ -135,14 +142,30 @@ class OutageTracker:
         self._on_event = on_event
         self._leases = leases
 
+    @property
+    def refused(self) -> bool:
+        """Whether a refusal is being retried. It lasts until the store responds, even if the error changes."""
+        return self._refusals > 0
+
+    def retry_refusals(self, on_refusal: Callable[[bool], None] | None) -> None:
+        """Set what happens after a refusal, which is a permanent error from a store that has never responded.
+
+        Args:
+            on_refusal: called with True when a refusal begins, and with False when it ends. It is logged and retried
+                meanwhile. With None, which is the initial setting, a refusal raises `StoreUnusable`.
+        """
+        self._on_refusal = on_refusal
+        self._refusals = 0
+
     def record_failure(self, error: StoreUnavailable) -> float:
         """Record a failed request, and return the seconds to wait before the next one.
 
         Raises:
-            StoreUnusable: the error is permanent and the store has never responded, so it is misconfigured.
+            StoreUnusable: the error is a refusal, and those are not retried. See `retry_refusals`.
         """
-        if error.permanent and not self.answered:
-            raise StoreUnusable(f"{self._name}: {error}") from error
+        if not self.answered and (error.permanent or self.refused):
+            return self._record_refusal(error)
+        self._end_refusal()  # a read may have succeeded before this failure
         self.failures += 1
         if self._throttle.due("outage"):
             duration = f" for {self._throttle.lasted:.0f} s" if self.failures > 1 else ""
@@ -152,9 +175,32 @@ class OutageTracker:
             self._emit(EventKind.STORE_SILENT, str(error))
         return backoff(self.failures, self._rng(), first=self._first, longest=self._longest)
 
+    def _record_refusal(self, error: StoreUnavailable) -> float:
+        if self._on_refusal is None:
+            raise StoreUnusable(f"{self._name}: {error}") from error
+        self.failures += 1
+        self._refusals += 1
+        is_first = self._refusals == 1
+        step = min(self._refusals, len(REFUSAL_PAUSES_SECONDS))
+        if is_first or step == len(REFUSAL_PAUSES_SECONDS):
+            fields = Event(EventKind.STORE_SILENT, self._name, reason=str(error)).fields
+            message = "%s: nothing runs here until %s accepts this process; still trying: %s"
+            self._log.error(message, self._name, self._store, error, extra=fields)
+        if is_first:
+            self._on_refusal(True)
+        if self.failures == 1:
+            self._emit(EventKind.STORE_SILENT, str(error))
+        return REFUSAL_PAUSES_SECONDS[step - 1]
+
+    def _end_refusal(self) -> None:
+        if self.refused and self._on_refusal:
+            self._refusals = 0
+            self._on_refusal(False)
+
     def record_success(self) -> None:
         """Record a successful request, which ends any outage."""
         self.answered = True
+        self._end_refusal()
         if self.failures:
             self.failures = 0
             self._throttle.clear()

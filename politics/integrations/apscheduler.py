@@ -271,6 +271,7 @@ class LeaderJobs:
         self._first_election = FirstElection(datetime.now(UTC), self._leader_loop.policy.ttl)
         self._another_leads = False
         self._leader_loop = self._make_leader_loop()
+        self._leader_loop.unattended = True
         self._leader_loop.begin()
 
     def _on_shutdown(self, _event: object) -> None:

@@ -17,7 +17,7 @@ from election.durations import Duration, total_seconds
 from politics.leading.leader_loop import LeaderLoop, Options, wait_until_near_expiry
 from politics.runtime.daemon import process, reject_concurrent_start
 from politics.runtime.error_text import safe_repr
-from politics.runtime.run import stop_runs
+from politics.runtime.run import prepare_start, stop_runs
 from politics.runtime.user_code import user_code
 from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 
@@ -102,6 +102,8 @@ class WhileLeading:
     def start(self) -> None:
         """Campaign in the background. It is stopped automatically at interpreter exit.
 
+        If the store refuses it, e.g. for a wrong password, it keeps trying, and logs an error once a minute.
+
         Raises:
             RuntimeError: it is already running.
         """
@@ -109,10 +111,11 @@ class WhileLeading:
 
     @reject_concurrent_start
     def _begin(self, finished: Callable[[], None], foreground: bool = False) -> LeaderLoop:
-        if self._leader_loop.alive:
-            raise RuntimeError(f"{self._name!r} is already running")
+        if prepare_start(self._leader_loop, self._name, unattended=not foreground):
+            return self._leader_loop
         self._leader_loop = self._new_leader_loop()
         self._leader_loop.foreground = foreground
+        self._leader_loop.unattended = not foreground
         return self._leader_loop.begin(finished)
 
     def stop(self) -> None:

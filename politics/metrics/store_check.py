@@ -3,7 +3,7 @@
 import contextlib
 import logging
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from election import Register, StoreUnavailable
 from election.clock import SystemClock
@@ -31,12 +31,16 @@ class StoreCheck:
     Args:
         stores: the store of each lease, by name.
         metrics: the groups whose `store_identity` to keep current.
+        is_refused: returns whether the store refuses the worker. A check would then only add failed logins.
     """
 
-    def __init__(self, stores: Mapping[str, Register], metrics: Iterable[Metrics]) -> None:
+    def __init__(
+        self, stores: Mapping[str, Register], metrics: Iterable[Metrics], is_refused: Callable[[], bool] = lambda: False
+    ) -> None:
         self.may_write = not stores
         """Whether this process may write all of its leases. During an outage the last result stands."""
         self.stop = threading.Event()
+        self._is_refused = is_refused
         self._metrics = {group.group: group for group in metrics}
         self._servers: dict[int, tuple[Register, list[str]]] = {}  # by `id`: a custom register may be unhashable
         for name, store in stores.items():
@@ -50,6 +54,9 @@ class StoreCheck:
 
     def _run(self) -> None:
         while self._servers and not self.stop.is_set():
+            if self._is_refused():
+                self.stop.wait(RETRY_SECONDS)
+                continue
             with contextlib.suppress(StoreUnavailable):
                 self._check_permissions()
             for server, names in self._servers.values():

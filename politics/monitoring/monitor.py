@@ -166,7 +166,8 @@ class _Publisher:
         for name in leases_of(worker):
             Metrics(name, families, report=functools.partial(local_report, worker, name))
         self._by_lease = families.groups
-        self._store_check = StoreCheck(dict.fromkeys(self._by_lease, store_of(worker)), self._by_lease.values())
+        stores = dict.fromkeys(self._by_lease, store_of(worker))
+        self._store_check = StoreCheck(stores, self._by_lease.values(), lambda: run.refused)
         self._published: Samples = {}
         self._changed = False
         self._finished = threading.Event()
@@ -177,7 +178,8 @@ class _Publisher:
 
     @property
     def ready(self) -> bool:
-        obstacle = why_not_ready(self._by_lease.values(), running=self.run.alive, may_write=self._store_check.may_write)
+        running = self.run.alive and not self.run.refused
+        obstacle = why_not_ready(self._by_lease.values(), running=running, may_write=self._store_check.may_write)
         return obstacle is None
 
     def see(self, event: Event) -> None:

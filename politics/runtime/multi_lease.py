@@ -204,6 +204,8 @@ class MultiLeaseRun(Run, Generic[W]):
 
     def _main(self) -> None:
         self._log_start()
+        for store in self._stores:
+            self._handle_refusals(store.outage)
         while not self._stop.is_set():
             self._wait(min(map(self._visit, self._stores)))
             self._wake.clear()
@@ -259,6 +261,9 @@ class MultiLeaseRun(Run, Generic[W]):
                 log.error("%s: cannot run the job: %s", watch.name, exc)
         watch.changed = False
         if lease:
+            outage = self._store_of[watch.name].outage
+            if outage.refused:  # end that now, or the job could find its worker not `running`
+                outage.record_success()
             self._log_takeover(watch)
         return lease
 

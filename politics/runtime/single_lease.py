@@ -11,6 +11,7 @@ from election import Candidate, LeaseTerm, NotElected
 from election.clock import Clock
 from election.errors import BadRecord
 from election.observation import Observation
+from election.poller import outage_of
 from election.retries import LogThrottle, retrying
 from election.rules import View
 from election.term import Note
@@ -44,6 +45,7 @@ class LeaseRun(Run):
         """Win and serve terms until the run is stopped. An unreadable record is logged and retried."""
         assert self._candidate
         candidate = self._candidate
+        self._handle_refusals(outage_of(candidate))
         policy = self._candidate.policy
         plan = self._takeovers.observing(self._plan, candidate.id)
         while not self._stop.is_set():

@@ -199,7 +199,7 @@ class Rehearsal:
         start_run: Callable[..., Any],
         worker: Any,
         work: Any,
-        finished: Callable[[], None],
+        finished: Callable[[], None] | None,
         foreground: bool = False,
     ) -> Any:
         """Start a worker's run under the control of this test.

@@ -63,6 +63,8 @@ class Announcer(Protocol):
 
     def leave(self) -> None: ...
 
+    def rejoin(self) -> None: ...
+
     def set_term(self, term: LeaseTerm | None) -> None: ...
 
     def peers(self) -> tuple[Peer, ...]: ...
@@ -141,6 +143,7 @@ class TokenRun(LeaseRun):
         log.info("%s: waiting to be elected; %s", self.group, self._settings)
         if self.announcer:
             self.announcer.join(lambda: {self.group: self.observation(self.group)})
+            self._suspend_when_refused(self.announcer.leave, self.announcer.rejoin)
         self._campaign()
 
     def _plan(self, view: View) -> Note | None:

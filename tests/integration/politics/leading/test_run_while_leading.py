@@ -282,7 +282,7 @@ async def coroutine() -> None:
 
 def test_background_failure_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     with leading(Service(), store="sqlite:////dev/null/leases.db"):
-        until(lambda: "scheduler: stopped campaigning" in caplog.text and "/dev/null" in caplog.text)
+        until(lambda: "scheduler: nothing runs here" in caplog.text and "/dev/null" in caplog.text)
 
 
 def test_process_exits_124_when_stop_hangs_after_the_time_limit() -> None:
