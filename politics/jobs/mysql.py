@@ -22,6 +22,7 @@ from urllib.parse import SplitResult, parse_qsl
 from sqlalchemy import Connection, Double, literal_column
 
 from election.errors import StoreUnavailable, StoreUnusable
+from election.stores.credentials import ProvidedLogin
 from election.stores.mysql import access
 from election.stores.mysql.register import READ_ONLY_FLAGS, is_any_on
 from election.stores.mysql.session import open_connection
@@ -105,6 +106,11 @@ class MySQLServer(DatabaseServer):
         self._sockets = weakref.WeakKeyDictionary[Any, int]()
 
     def _connect(self, seconds: float) -> Any:
+        if self._logins:
+            return self._logins.connect(lambda login: self._log_in(seconds, login))
+        return self._log_in(seconds, None)
+
+    def _log_in(self, seconds: float, login: ProvidedLogin | None) -> Any:
         """Connect to the first reachable server. If several are listed, skip the read-only ones."""
         dbapi: Any = self._engine.dialect.loaded_dbapi
         longest, settings = (
@@ -117,7 +123,7 @@ class MySQLServer(DatabaseServer):
         for endpoint in settings.endpoints:
             try:
                 connection, self._sockets[connection] = open_connection(
-                    settings, endpoint, self._path, self._tls, **options
+                    settings, endpoint, self._path, self._tls, login, **options
                 )
                 for setting in SESSION_SETTINGS:
                     connection.query(setting)

@@ -16,6 +16,7 @@ from sqlalchemy.engine import Dialect
 from sqlalchemy.pool import NullPool
 
 from election.runtime.forks import ProcessLocal
+from election.stores.credentials import pop_login_source
 from election.stores.idle_connection import is_readable
 from politics.jobs.fair_semaphore import FairSemaphore
 
@@ -54,7 +55,7 @@ class DatabaseServer(abc.ABC):
     Args:
         dialect: the SQLAlchemy URL scheme.
         seconds: the connect timeout.
-        options: the URL's query parameters. `connections`, the pool size, is removed from them.
+        options: the URL's query parameters. `connections`, the pool size, and `credential_provider` are removed.
 
     Raises:
         ValueError: `connections` is not a number.
@@ -66,6 +67,7 @@ class DatabaseServer(abc.ABC):
 
     def __init__(self, dialect: str, seconds: float, options: dict[str, str]) -> None:
         self._connect_timeout = seconds
+        self._logins = pop_login_source(options)
         self._pool_size = int(options.pop("connections", DEFAULT_POOL_SIZE))
         self._pool = ProcessLocal(functools.partial(_Pool, self._pool_size))
         # SQLAlchemy's pool would roll back returned connections, and log an error for dead ones. We close those.

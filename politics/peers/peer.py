@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal
+from urllib.parse import unquote
 
 from election.errors import BadPolicy
 from election.record import check_name
@@ -152,7 +153,9 @@ def parse(properties: Mapping[str, str]) -> Peer | None:
 def safe_url(url: str) -> str:
     """Return `url` if it is a store URL that can be announced and displayed, otherwise an empty string."""
     fits = url.isprintable() and len(url.encode()) <= MAX_URL_BYTES
-    return url if fits and re.fullmatch(r"[a-z+]+://[^@]*", url) else ""
+    # We never open an announced URL, but an operator may paste it into a command. These options would run code.
+    runs_code = re.search(r"(credential_provider|kubeconfig)\s*=", unquote(url.partition("?")[2]))
+    return url if fits and not runs_code and re.fullmatch(r"[a-z+]+://[^@]*", url) else ""
 
 
 def changes(before: Sequence[Peer], after: Sequence[Peer]) -> list[tuple[PeerChange, Peer]]:

@@ -2,6 +2,7 @@
 
 from urllib.parse import SplitResult
 
+from election.stores.credentials import pop_login_source
 from election.stores.ensemble import EnsembleSettings, parse_settings
 from election.stores.mysql.register import MySQLRegister
 from election.stores.urls import check_unix_sockets
@@ -13,7 +14,7 @@ DEFAULT_PORT = 3306
 
 def connect(parts: SplitResult, options: dict[str, str]) -> MySQLRegister:
     """Return the register for a URL. Raises ValueError if it is invalid."""
-    return MySQLRegister(*access(parts, options))
+    return MySQLRegister(*access(parts, options), pop_login_source(options))
 
 
 def access(parts: SplitResult, options: dict[str, str]) -> tuple[EnsembleSettings, str, str]:

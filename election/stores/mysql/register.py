@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 from election.errors import StoreUnavailable
 from election.record import MAX_CELL_BYTES
 from election.register import Cell, Swap, lease_names, store_identity
+from election.stores.credentials import LoginSource
 from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.session import MySQLSession, RolledBack, Row
 from election.stores.sql_session import SessionRegister, Version
@@ -68,10 +69,18 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         settings: The servers (one of which is the primary), database (`prefix`), credentials and timeout.
         path: A Unix socket to use instead of the servers.
         tls: The `ssl-mode`.
+        logins: Supplies the login instead of `settings`.
     """
 
-    def __init__(self, settings: EnsembleSettings, path: str = "", tls: str = "PREFERRED") -> None:
+    def __init__(
+        self,
+        settings: EnsembleSettings,
+        path: str = "",
+        tls: str = "PREFERRED",
+        logins: LoginSource | None = None,
+    ) -> None:
         super().__init__(keep_inherited=False)
+        self._logins = logins
         self._settings = settings
         self._path = path
         self._tls = tls
@@ -84,7 +93,10 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         return self._settings.endpoints
 
     def _connect(self, endpoint: tuple[str, int]) -> MySQLSession:
-        return MySQLSession(self._settings, endpoint, self._path, self._tls)
+        arguments = (self._settings, endpoint, self._path, self._tls)
+        if self._logins:
+            return self._logins.connect(lambda login: MySQLSession(*arguments, login))
+        return MySQLSession(*arguments)
 
     def _validate(self, session: MySQLSession, endpoint: object) -> None:
         """Create the table and metadata row if missing. Raise `StoreUnavailable` for an unsuitable server or table."""

@@ -3,6 +3,7 @@
 import socket
 import ssl
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import pymysql  # type: ignore[import-untyped]
@@ -11,6 +12,7 @@ from pymysql.constants import CLIENT, CR  # type: ignore[import-untyped]
 from election.errors import StoreUnavailable
 from election.runtime.forks import no_fork
 from election.stores.access import StoreRefused, TLSFiles
+from election.stores.credentials import ProvidedLogin
 from election.stores.ensemble import EnsembleSettings
 from election.stores.mysql.handshakes import wait_for_greeting, wait_for_turn
 from election.stores.urls import HOSTNAME_MISMATCH_HINT
@@ -22,6 +24,7 @@ Row = tuple[Any, ...]
 _PERMANENT_CODES = {
     1044, 1045, 1049, 1054, 1130, 1142, 1143, 1251, 1524, 1665, 1698, 1820, 1862, 2026, 2059, 3118, 3159, 4151,
 }  # fmt: skip
+_CLEARTEXT_PLUGINS = ("mysql_clear_password", "dialog")
 _LOCKED = "another session has locked politics_cells, as mysqldump does without --single-transaction"
 _ADVICE = {
     1129: "flush the server's host cache, and raise max_connect_errors or set skip_name_resolve",
@@ -47,17 +50,25 @@ class MySQLSession:
         endpoint: Host and port.
         path: A Unix socket to use instead of `endpoint`.
         tls: The `ssl-mode`.
+        login: A provider's login, to use instead of the one in `settings`.
 
     Raises:
         StoreUnavailable: Also raised by every method, after which the session must be closed.
     """
 
-    def __init__(self, settings: EnsembleSettings, endpoint: tuple[str, int], path: str, tls: str) -> None:
+    def __init__(
+        self,
+        settings: EnsembleSettings,
+        endpoint: tuple[str, int],
+        path: str,
+        tls: str,
+        login: ProvidedLogin | None = None,
+    ) -> None:
         self.endpoint = f"{path or f'{endpoint[0]}:{endpoint[1]}'}/{settings.prefix}"
         timeout = settings.timeout
         try:
             self._mysql, self._fileno = open_connection(
-                settings, endpoint, path, tls, conv={}, client_flag=CLIENT.MULTI_STATEMENTS, autocommit=None
+                settings, endpoint, path, tls, login, conv={}, client_flag=CLIENT.MULTI_STATEMENTS, autocommit=None
             )
             # The server times out at about the same time as we do, so abandoned sessions do not wait for locks.
             wait = max(1, int(timeout * 0.9))
@@ -115,13 +126,19 @@ class MySQLSession:
 
 
 def open_connection(
-    settings: EnsembleSettings, endpoint: tuple[str, int], path: str, tls: str, **options: Any
+    settings: EnsembleSettings,
+    endpoint: tuple[str, int],
+    path: str,
+    tls: str,
+    login: ProvidedLogin | None = None,
+    **options: Any,
 ) -> tuple[Any, int]:
     """Return a new PyMySQL connection and its file descriptor. `options` are passed to PyMySQL.
 
     Raises:
         pymysql.MySQLError, OSError: The server is unreachable or rejects the connection.
-        StoreRefused: The TLS files cannot be loaded, or the server does not support TLS.
+        StoreRefused: The TLS files cannot be loaded, the server does not support TLS, or it asks for `login` in clear
+            text although TLS is not required.
         RuntimeError: PyMySQL lacks the library that encrypts the password.
     """
     context = None
@@ -129,12 +146,16 @@ def open_connection(
         context = TLSFiles(settings.ca or "", settings.cert or "", settings.key or "").context()
         context.check_hostname = tls == "VERIFY_IDENTITY"
         context.verify_mode = ssl.CERT_NONE if tls == "REQUIRED" else ssl.CERT_REQUIRED
+    if login:
+        settings = replace(settings, **login.settings())
+        if not (path or context):  # PREFERRED does not count: anyone on the route can turn it off
+            options["auth_plugin_map"] = dict.fromkeys(_CLEARTEXT_PLUGINS, _refuse_cleartext)
     # PyMySQL encodes string passwords as Latin-1, so pass bytes.
-    login = {"user": settings.user or None, "password": settings.password.encode(), "database": settings.prefix}
+    account = {"user": settings.user or None, "password": settings.password.encode(), "database": settings.prefix}
     options = {"read_timeout": settings.timeout, "write_timeout": settings.timeout, **options}
     with no_fork:  # PyMySQL creates a TLS context
         connection = pymysql.connect(
-            host=endpoint[0], port=endpoint[1], **login, ssl=context, ssl_disabled=tls == "DISABLED",
+            host=endpoint[0], port=endpoint[1], **account, ssl=context, ssl_disabled=tls == "DISABLED",
             program_name="politics", defer_connect=True, **options,
         )  # fmt: skip
     wait_for_turn(endpoint, settings.timeout)
@@ -147,6 +168,11 @@ def open_connection(
         connection.close()
         raise StoreRefused("it does not support TLS")
     return connection, fileno
+
+
+def _refuse_cleartext(_connection: object) -> None:
+    """Called when the server asks for the password itself, as cloud IAM does. PyMySQL would send it to anyone."""
+    raise StoreRefused("it asks for the password in clear text, which needs TLS. Add ca=/path/ca.pem to the URL")
 
 
 def _open_socket(endpoint: tuple[str, int], path: str, timeout: float) -> socket.socket:

@@ -2,6 +2,7 @@
 
 from urllib.parse import SplitResult
 
+from election.stores.credentials import pop_login_source
 from election.stores.postgresql.register import PostgreSQLRegister
 from election.stores.urls import pop_timeout
 
@@ -21,6 +22,9 @@ def connect(parts: SplitResult, options: dict[str, str]) -> PostgreSQLRegister:
     durable = options.get("durable")
     if durable not in (None, "yes"):
         raise ValueError(f"durable={durable} is invalid. Use durable=yes if the storage is durable without fsync")
+    logins = pop_login_source(options)
     options.clear()  # libpq validates the rest
-    query = "&".join(item for item in parts.query.split("&") if not item.startswith(("timeout=", "durable=")))
-    return PostgreSQLRegister(f"postgresql://{parts.netloc}{parts.path}?{query}", timeout, durable=bool(durable))
+    ours = ("timeout=", "durable=", "credential_provider=")
+    query = "&".join(item for item in parts.query.split("&") if not item.startswith(ours))
+    url = f"postgresql://{parts.netloc}{parts.path}?{query}"
+    return PostgreSQLRegister(url, timeout, durable=bool(durable), logins=logins)

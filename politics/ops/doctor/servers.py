@@ -1,5 +1,6 @@
 """Generic findings about any store, measured through the `Register` interface. Pure."""
 
+import math
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -54,3 +55,17 @@ def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
         yield advice(server.kind, missing, remedy)
     if server.leases is not None:
         yield fine(server.kind, f"stores {'1 lease' if server.leases == 1 else f'{server.leases} leases'}")
+
+
+def check_credential_provider(name: str, seconds: float, ttl: float) -> Finding:
+    """Return the finding about a provider whose call takes `seconds`, for leases of `ttl` seconds."""
+    text = f"{name} returns in {seconds:.2f} s"
+    # A renewal starts with two thirds of the lease left. Half of that is kept for logging in and for retries.
+    shortest_ttl = 3 * seconds
+    if ttl < shortest_ttl:
+        return advice(
+            "credential_provider",
+            f"{text}, so a leader that reconnects after its token has expired may lose a {ttl:g} s lease",
+            f"make the provider faster, or set lease_ttl to at least {math.ceil(shortest_ttl)}",
+        )
+    return fine("credential_provider", text)

@@ -13,15 +13,21 @@ from tests.support.waiting import SOON
 
 SETTINGS = """
 [databases]
-* = host=127.0.0.1 port={target} user=postgres {database_options}
+* = host=127.0.0.1 port={target} {database_options}
 [pgbouncer]
 listen_addr = 127.0.0.1
 listen_port = {port}
 unix_socket_dir =
-auth_type = any
+{authentication}
 pool_mode = {mode}
 default_pool_size = 10
 ignore_startup_parameters = {ignored}
+"""
+PASSWORD_SETTINGS = """
+auth_type = hba
+auth_hba_file = {directory}/hba
+auth_file = {directory}/users
+auth_user = postgres
 """
 
 
@@ -29,6 +35,7 @@ class PgBouncer(ServerProcess):
     """A pooler in front of `server`.
 
     `mode` is its pool mode: `session`, `transaction` or `statement`. It runs `connect_query` in each new session.
+    With `checks_passwords`, every user but `postgres` needs the password that `server` has for it.
     """
 
     def __init__(
@@ -38,6 +45,7 @@ class PgBouncer(ServerProcess):
         *,
         drops_options: bool = False,
         connect_query: str = "",
+        checks_passwords: bool = False,
     ) -> None:
         program = find_program("pgbouncer", "pgbouncer", "/usr/sbin", "/usr/local/bin", "/opt/homebrew/bin")
         port = free_port()
@@ -45,8 +53,22 @@ class PgBouncer(ServerProcess):
         settings = directory / "pgbouncer.ini"
         ignored = "options" if drops_options else ""
         options = f"connect_query='{connect_query}'" if connect_query else ""
+        authentication = "auth_type = any"
+        if checks_passwords:
+            (directory / "users").write_text('"postgres" ""\n')
+            (directory / "hba").write_text("host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 md5\n")
+            authentication = PASSWORD_SETTINGS.format(directory=directory)
+        else:
+            options += " user=postgres"
         settings.write_text(
-            SETTINGS.format(target=server.port, port=port, mode=mode, ignored=ignored, database_options=options)
+            SETTINGS.format(
+                target=server.port,
+                port=port,
+                mode=mode,
+                ignored=ignored,
+                database_options=options,
+                authentication=authentication,
+            )
         )
         directory.chmod(0o755)
         super().__init__(port, [program, "--quiet", str(settings)], directory, **as_postgres())

@@ -1,0 +1,265 @@
+"""`?credential_provider=module:name` in a store URL: a function that returns a token or a rotated password.
+
+It is part of the URL because a store is pickled as its URL, for isolated runs and `politics work`. The module is
+imported only to connect, and only from `sys.path` as it is. Nothing in this module is public.
+
+Each new connection asks the provider first. If clients kept a login until it was rejected, each would fail once per
+rotation, and a server that counts failed logins would lock the account.
+
+A connection is often opened to renew a lease, so it must not depend on a provider that is slow or down. The provider
+therefore runs on a thread of its own, and the connection soon falls back to the last login.
+"""
+
+import importlib
+import logging
+import re
+import sys
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from election.clock import uptime
+from election.errors import StoreUnavailable
+from election.runtime.forks import ProcessLocal
+
+log = logging.getLogger("election")
+
+OPTION = "credential_provider"
+REUSE_SECONDS = 1.0
+"""How long a call's result serves further connections, so that an outage of the store does not flood the provider."""
+FALLBACK_WAIT_SECONDS = 0.25
+"""How long a call may delay a connection that can try the last login instead."""
+MAX_WAIT_SECONDS = 10.0
+"""How long a call may delay a connection that has no other login."""
+HUNG_CALL_SECONDS = 60.0
+"""A call that has not returned by then is abandoned, and another may start."""
+MIN_ECHO_CHARACTERS = 12
+"""A shorter password could be in an error message by chance."""
+ECHO_PREFIX_CHARACTERS = 24
+"""How much of a password to look for in an error message, which may truncate it."""
+
+_REJECTION = re.compile(r"authentication failed|access denied for|invalid password|access token", re.I)
+"""Drivers report a rejected login as text. After a miss, it is the next connection that gets the new login."""
+
+C = TypeVar("C")
+
+
+@dataclass(frozen=True)
+class ProvidedLogin:
+    """What a provider has returned. An empty `user` means the URL's."""
+
+    user: str
+    password: str = field(repr=False)
+
+    def settings(self, user_key: str = "user") -> dict[str, Any]:
+        """Return the connection arguments to override."""
+        if self.user:
+            return {user_key: self.user, "password": self.password}
+        return {"password": self.password}
+
+
+_last_logins: dict[str, ProvidedLogin] = {}
+"""By the provider's name, so that a store that is opened again, as by gevent's backup renewer, has a fallback too."""
+
+
+@dataclass
+class _Call:
+    """One call of the provider."""
+
+    started_at: float
+    ended_at: float | None = None
+    problem: str = ""
+    permanent: bool = False
+    done: threading.Event = field(default_factory=threading.Event)
+
+    def is_current(self, now: float, reuse_seconds: float) -> bool:
+        """Return whether a connection should use this call instead of starting another."""
+        if self.ended_at is None:
+            return now - self.started_at < HUNG_CALL_SECONDS
+        return now - self.ended_at < reuse_seconds
+
+    def wait(self, seconds: float) -> bool:
+        """Wait until the call has ended or is `seconds` old, and return whether it has ended."""
+        return self.done.wait(max(0.0, self.started_at + seconds - uptime()))
+
+    def end(self) -> None:
+        self.ended_at = uptime()
+        self.done.set()
+
+
+class _Calls:
+    """One process's latest call, and the lock that guards it."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.latest: _Call | None = None
+
+
+class LoginSource:
+    """Supplies one store's connections with logins from a provider. Thread-safe and fork-safe.
+
+    Args:
+        name: `module:name`, or `module.name` as in Celery's URLs.
+
+    Raises:
+        ValueError: `name` is invalid.
+    """
+
+    def __init__(self, name: str) -> None:
+        separator = ":" if ":" in name else "."
+        module, _, attribute = name.rpartition(separator)
+        if not all(part.isidentifier() for part in (*module.split("."), attribute)):
+            raise ValueError(f"{OPTION} must be module:name, as in shop.login:database_token")
+        if module.partition(".")[0] in sys.stdlib_module_names:
+            raise ValueError(f"{OPTION} names a module of Python's standard library. Rename yours")
+        self.name = name
+        self._module = module
+        self._attribute = attribute
+        self._provider: Any = None
+        self._calls = ProcessLocal(_Calls)
+        self._has_logged_in = False
+        self._logged_problem = ""
+        self._slowest_call_seconds = 0.0
+
+    def connect(self, open_with: Callable[[ProvidedLogin], C]) -> C:
+        """Return `open_with(login)`. If the server rejects that login, try once more with a new one.
+
+        Raises:
+            StoreUnavailable: The provider has failed, or the server rejects its latest login. A rejection is permanent
+                until a login has worked. Other errors of `open_with` pass through.
+        """
+        login = self._current_login()
+        for is_retry in (False, True):
+            try:
+                connection = open_with(login)
+            except Exception as exc:
+                rejection = _describe_rejection(exc, login.password)
+                if not rejection:
+                    raise
+            else:
+                self._has_logged_in = True
+                return connection
+            if is_retry or (new_login := self._login_after(login)) == login:
+                break
+            login = new_login
+        # Raised outside of the `except` block, because the driver's error may hold the password.
+        message = f"{rejection} (the login is from {OPTION}={self.name})"
+        raise StoreUnavailable(message, permanent=not self._has_logged_in)
+
+    def measure(self) -> float:
+        """Return the seconds that the slowest call has taken: providers cache tokens. Raises StoreUnavailable."""
+        self._wait_for(self._call(REUSE_SECONDS))
+        return self._slowest_call_seconds
+
+    def _current_login(self) -> ProvidedLogin:
+        """Return the provider's login, or the last one if the provider fails or is slow."""
+        call = self._call(REUSE_SECONDS)
+        if self.name not in _last_logins:
+            self._wait_for(call)
+        elif call.wait(FALLBACK_WAIT_SECONDS) and call.problem != self._logged_problem:
+            self._logged_problem = call.problem
+            if call.problem:
+                log.warning("using the last login, because %s=%s %s", OPTION, self.name, call.problem)
+        return _last_logins[self.name]
+
+    def _login_after(self, rejected: ProvidedLogin) -> ProvidedLogin:
+        """Ask the provider again, unless a newer login has arrived. It may return the same one."""
+        if _last_logins[self.name] == rejected:
+            self._wait_for(self._call(reuse_seconds=0.0))
+        return _last_logins[self.name]
+
+    def _wait_for(self, call: _Call) -> None:
+        if not call.wait(MAX_WAIT_SECONDS):
+            raise self._error(f"has not returned within {MAX_WAIT_SECONDS:g} s. Give its requests a timeout")
+        if call.problem:
+            raise self._error(call.problem, permanent=call.permanent and not self._has_logged_in)
+
+    def _call(self, reuse_seconds: float) -> _Call:
+        """Return the call that is running or has ended within `reuse_seconds`, or else start one."""
+        if self._provider is None:
+            self._provider = self._import()  # not on the call's thread: this one may be importing that module
+        calls = self._calls.get()
+        with calls.lock:
+            if calls.latest and calls.latest.is_current(uptime(), reuse_seconds):
+                return calls.latest
+            call = _Call(uptime())
+            calls.latest = call
+        try:
+            threading.Thread(target=self._run, args=(call,), name="credential provider", daemon=True).start()
+        except RuntimeError:
+            call.problem = "cannot be called: the process is exiting, or out of threads"
+            call.end()
+        return call
+
+    def _import(self) -> Any:
+        try:
+            module = importlib.import_module(self._module)
+        except ImportError as exc:
+            problem = f"cannot be imported: {exc}. Install the module, or add its directory to $PYTHONPATH"
+        except Exception as exc:  # noqa: BLE001 - its text may contain a secret
+            problem = f"raised {type(exc).__name__} while it was imported. Import it yourself to see why"
+        else:
+            provider = getattr(module, self._attribute, None)
+            if callable(provider) or hasattr(provider, "get_credentials"):
+                return provider
+            problem = f"is not a function. Define {self._attribute}() in {self._module}"
+        raise self._error(problem, permanent=True)
+
+    def _run(self, call: _Call) -> None:
+        try:
+            result = self._ask_provider()
+        except BaseException as exc:  # noqa: BLE001 - its text may contain a secret
+            call.problem = f"raised {type(exc).__name__}. Call it yourself to see why"
+        else:
+            login = _read_login(result)
+            if login is None:
+                call.problem = "must return a password or (user, password) as non-empty strings, and cannot be async"
+                call.permanent = True
+            elif call is self._calls.get().latest:  # an abandoned call's login is old
+                _last_logins[self.name] = login
+        self._slowest_call_seconds = max(self._slowest_call_seconds, uptime() - call.started_at)
+        call.end()
+
+    def _ask_provider(self) -> object:
+        """Call a function, or a redis-py `CredentialProvider`. A class is instantiated once, because it may cache."""
+        if isinstance(self._provider, type):
+            self._provider = self._provider()
+        if hasattr(self._provider, "get_credentials"):
+            return self._provider.get_credentials()
+        return self._provider()
+
+    def _error(self, problem: str, *, permanent: bool = False) -> StoreUnavailable:
+        return StoreUnavailable(f"{OPTION}={self.name} {problem}", permanent=permanent)
+
+
+def _read_login(result: object) -> ProvidedLogin | None:
+    match result:
+        case str(password) | (str(password),) | (None, str(password)) if password:
+            return ProvidedLogin("", password)
+        case (str(user), str(password)) if password:
+            return ProvidedLogin(user, password)
+    return None
+
+
+def _describe_rejection(error: Exception, password: str) -> str:
+    """Return the text to show if another login might avoid `error`, or else ""."""
+    secret = password.split("/?Action=")[-1]  # an AWS token starts with the server's address, which any error names
+    if len(secret) >= MIN_ECHO_CHARACTERS and secret[:ECHO_PREFIX_CHARACTERS] in str(error):
+        return "The server has rejected the login. Its response is not shown, because it quotes the password"
+    text = " ".join(str(error).split())
+    is_refusal = isinstance(error, StoreUnavailable) and error.permanent
+    if is_refusal or _REJECTION.search(text):
+        return text
+    return ""
+
+
+def pop_login_source(options: dict[str, str]) -> LoginSource | None:
+    """Remove the option, and return the source of its logins. Nothing is imported yet. Raises ValueError."""
+    name = options.pop(OPTION, None)
+    return LoginSource(name) if name else None
+
+
+def login_source_of(adapter: object) -> LoginSource | None:
+    """Return the source of a store adapter's logins, or None if its URL names no provider."""
+    return getattr(adapter, "_logins", None)
