@@ -174,6 +174,20 @@ def test_store_error_is_printed_once():
         assert watch.text.count("refused") == 1
 
 
+def test_unreachable_store_exits_with_0_if_members_are_discovered(group):
+    store = f"memcached://127.0.0.1:{free_port()}"
+
+    def status_with_members():
+        result = politics("status", group, "--json", "--store", store)
+        [row] = json.loads(result.out)
+        return result if row["members"] else None
+
+    with python(WORKER, group, store):
+        result = until(status_with_members)
+    assert result.status == 0
+    assert "refused" in result.err
+
+
 def test_watch_picks_up_a_file_that_is_created_later(group, home):
     store = f"sqlite:///{home}/leases.db"
     with running(*POLITICS, "status", group, "--watch", "--json", "--store", store) as watch:

@@ -36,6 +36,13 @@ def test_filter_mismatch_accounts_for_every_provider(view: ServiceView) -> None:
     assert all(text in error for text in ("device=A0", "2 more", "unsigned"))
 
 
+def test_fencing_token_supersedes_only_the_offers_of_its_own_app(view: ServiceView) -> None:
+    for name, app, fence in [("deposed", "shop", 8), ("shop", "shop", 9), ("bank", "bank", 2), ("plain", "lab", 0)]:
+        service = Service(app, "Prices", f"http://{name}.example.com", "")
+        view.put(replace(offer(name), service=service, fence=fence))
+    assert {found.name for found in view.available((None, "Prices"))} == {"shop", "bank", "plain"}
+
+
 def test_only_the_latest_rejections_are_remembered(view: ServiceView) -> None:
     for name in map(str, range(MAX_REJECTIONS + 1)):
         view.record_rejection(name, ("app", name), "unsigned")

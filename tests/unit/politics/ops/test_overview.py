@@ -63,6 +63,18 @@ def test_stale_leader_announcement_is_overridden_by_the_store(register: Register
     assert [member.leads for member in found.members] == [False, True, True]
 
 
+@pytest.mark.parametrize("holds_the_lease", [True, False], ids=["restarted store", "different store"])
+def test_member_that_announces_another_store_is_elsewhere_unless_it_leads_here(
+    register: Register, holds_the_lease: bool
+) -> None:
+    candidate = Candidate(register, "billing")
+    with candidate.campaign() as term:
+        member_id = candidate.id if holds_the_lease else "stranger"
+        member = Peer("billing", member_id, "web", 1, "memcached:other", term.fence)
+        (found,) = GroupPoller(register, "memory://", ["billing"], lambda: [member]).poll()
+    assert found.elsewhere is not holds_the_lease
+
+
 def test_lock_cannot_be_paused_but_an_old_pause_can_be_cleared() -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         with Candidate(register, "report").campaign():

@@ -87,6 +87,23 @@ def test_imports_that_hang_are_ended_and_located(new_run, monkeypatch, tmp_path,
     assert "billing.py" in caplog.text
 
 
+def test_loaded_job_may_run_for_longer_than_the_limit_on_imports(new_run, monkeypatch, tmp_path):
+    finished = tmp_path / "finished"
+    monkeypatch.setattr(job, "LOAD_SECONDS", TTL / 4)
+    has_exited = RunProcess.has_exited
+
+    def pass_the_limit_and_then_let_the_job_finish(process, wait):
+        if job.uptime is not uptime:  # the worker has seen the later time, and is still waiting
+            process.ask_to_stop("finish now")
+        elif process.loaded_at:
+            monkeypatch.setattr(job, "uptime", lambda: uptime() + job.LOAD_SECONDS)
+        return has_exited(process, wait)
+
+    monkeypatch.setattr(RunProcess, "has_exited", pass_the_limit_and_then_let_the_job_finish)
+    new_run(f"def bill(term): term.lost.wait(); open({str(finished)!r}, 'w').close()").run()
+    assert finished.exists()
+
+
 @pytest.mark.parametrize(("frozen_for", "ending"), [(0, JobKilled), (TTL * 0.9, LeadershipLost)])
 def test_kill_while_the_worker_was_frozen_is_no_crash(new_run, monkeypatch, frozen_for, ending):
     """The lease is valid when the worker wakes, as if the renewer had got ahead of it."""
