@@ -108,25 +108,55 @@ def is_this_host(host: str) -> bool:
 
 
 def _snapshot(chosen: Sequence[str] | None, toward: Sequence[str]) -> _Snapshot:
-    key = None if chosen is None else tuple(chosen), tuple(toward)
-    last = _snapshots.get(key, _Snapshot())
-    if uptime() < last.expires:
-        return last
-    default = [] if chosen else [source_address_for(host) for host in _DEFAULT_ROUTE_PROBES]
-    routed = [*(source_address_for(_cached_address(host)) for host in toward), *default]
-    found = last.found
-    with contextlib.suppress(OSError, ImportError):  # keep the previous list
-        found = [match for text in chosen for match in system.interfaces([text])] if chosen else system.interfaces()
-    if (found, routed) != (last.found, last.routed):
-        local = list(dict.fromkeys(address for interface in found for address in interface.addresses))
-        external = externally_usable(local if chosen else _without_local_bridges(found, default) or local)
-        fallback = last.hosts or [*filter(is_ip_address, chosen or default)] or ["127.0.0.1"]
-        hosts = one_per_network(external, routed) or fallback
-        last = _Snapshot(0.0, found, routed, local, frozenset(str(address.ip) for address in external), hosts)
-    # With only loopback, don't cache: the network may come up at any moment.
-    loopback_only = all(address.is_loopback for address in last.local)
-    _snapshots[key] = last = last._replace(expires=uptime() + (0.0 if loopback_only else CACHE_SECONDS))
-    return last
+    """Return the cached snapshot for these settings, after refreshing it if it has expired."""
+    chosen_key = None if chosen is None else tuple(chosen)
+    key = (chosen_key, tuple(toward))
+    snapshot = _snapshots.get(key, _Snapshot())
+    if uptime() < snapshot.expires:
+        return snapshot
+    snapshot = _refresh(snapshot, chosen, toward)
+    lifetime = CACHE_SECONDS
+    if all(address.is_loopback for address in snapshot.local):
+        lifetime = 0.0  # the network may come up at any moment
+    snapshot = snapshot._replace(expires=uptime() + lifetime)
+    _snapshots[key] = snapshot
+    return snapshot
+
+
+def _refresh(previous: _Snapshot, chosen: Sequence[str] | None, toward: Sequence[str]) -> _Snapshot:
+    # 1. Ask the system for its routes and interfaces.
+    on_default_route = []
+    if not chosen:
+        on_default_route = [source_address_for(host) for host in _DEFAULT_ROUTE_PROBES]
+    routed = [source_address_for(_cached_address(host)) for host in toward] + on_default_route
+    try:
+        found = _list_interfaces(chosen)
+    except (OSError, ImportError):
+        found = previous.found
+    if found == previous.found and routed == previous.routed:
+        return previous
+
+    # 2. Find the addresses that other hosts can use. A local bridge counts if it was chosen, or there is nothing else.
+    local = list(dict.fromkeys(address for interface in found for address in interface.addresses))
+    candidates = local
+    if not chosen:
+        candidates = _without_local_bridges(found, on_default_route) or local
+    external = externally_usable(candidates)
+
+    # 3. Choose those to advertise. While there are none, keep the previous choice.
+    hosts = one_per_network(external, routed) or previous.hosts
+    if not hosts:
+        known_addresses = [text for text in chosen or on_default_route if is_ip_address(text)]
+        hosts = known_addresses or ["127.0.0.1"]
+    external_ips = frozenset(str(address.ip) for address in external)
+    return _Snapshot(found=found, routed=routed, local=local, external=external_ips, hosts=hosts)
+
+
+def _list_interfaces(chosen: Sequence[str] | None) -> Sequence[system.Interface]:
+    """Return the chosen interfaces in the order of the choice, or else all."""
+    if not chosen:
+        return system.interfaces()
+    return [match for text in chosen for match in system.interfaces([text])]
 
 
 def _without_local_bridges(found: Sequence[system.Interface], default: Sequence[str]) -> list[Interface]:

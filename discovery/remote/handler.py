@@ -100,11 +100,16 @@ class ConnectionHandler:
         return self._connection.receive().body
 
     def _handle_call(self, request: bytes | bytearray) -> None:
+        kind = Kind.RESULT
+        body = b""
         try:
             result = self._invoke(request)
-            kind, body = Kind.RESULT, b"" if isinstance(result, Deferred) else self._encode(result)
+            if not isinstance(result, Deferred):
+                body = self._encode(result)
         except BaseException as exc:  # noqa: BLE001 - sent to the client, including SystemExit
-            result, kind, body = None, Kind.ERROR, self._encode_error(exc)
+            result = None
+            kind = Kind.ERROR
+            body = self._encode_error(exc)
         if not isinstance(result, Deferred):
             self._connection.send(kind, body)
         elif isinstance(result, Pending):
@@ -146,7 +151,8 @@ class ConnectionHandler:
             else:
                 with self._watching(self._connection, pending.cancel):
                     result = pending.wait()
-            kind, body = Kind.HOLD if pending.held else Kind.RESULT, self._encode(result)
+            kind = Kind.HOLD if pending.held else Kind.RESULT
+            body = self._encode(result)
         except Exception as exc:  # noqa: BLE001 - sent to the client
             pending.put_back()
             self._connection.send(Kind.ERROR, self._encode_error(exc))
@@ -164,7 +170,8 @@ class ConnectionHandler:
             kind = Kind.RESULT
             body = _ENCODED_NONE
         except Exception as exc:  # noqa: BLE001 - sent to the client
-            kind, body = Kind.ERROR, self._encode_error(exc)
+            kind = Kind.ERROR
+            body = self._encode_error(exc)
         self._connection.send(kind, body)
 
     def _send_stream(self, stream: Stream) -> None:
@@ -179,9 +186,12 @@ class ConnectionHandler:
                 try:
                     with self._watching(self._connection, stream.cancel):
                         batch = remainder.pop() if remainder else self._next_batch(stream)
-                    kind, body = Kind.RESULT if batch is None else Kind.BATCH, self._encode_first(batch, remainder)
+                    if batch is None:
+                        kind = Kind.RESULT  # ends the stream
+                    body = self._encode_first(batch, remainder)
                 except BaseException as exc:  # noqa: BLE001 - sent to the client
-                    kind, body = Kind.ERROR, self._encode_error(exc)
+                    kind = Kind.ERROR
+                    body = self._encode_error(exc)
                 self._connection.send(kind, body)
         finally:
             stream.left = self._connection.peer_closed
