@@ -83,8 +83,8 @@ class Publisher:
         self._closed = closed
         self._since = 0.0
         self._heartbeat = heartbeat
-        self._contested = ""  # the last announcement that passed the wait for rivals
-        self._turn = 0.0  # time of the last claim that skipped the wait
+        self._established = ""  # the name of our last announcement that passed the wait for rivals
+        self._last_fast_claim_at = 0.0  # a fast claim is one that skips that wait
         self._claimed: set[str] = set()  # names that are being registered now
         self._served: dict[str, Address | None] = {}
         self._cleanups: dict[str, Callable[[], object]] = {}
@@ -117,7 +117,7 @@ class Publisher:
         with self._claim(service_url.app, draft.key):
             self._discover_providers(service_url, shared=not draft.unique)
             if draft.unique or any(other.unique for other in self._view.providers(service_url)):
-                self._check_name_free(service_url, "")
+                self._check_name_free(service_url, our_announcement=None)
             draft = self._with_scope(draft)
             self._warn_if_behind_nat(draft)
             skip_wait = draft.unique and self._is_uncontested(service_url.app)
@@ -225,36 +225,43 @@ class Publisher:
         """Wait until the view has the other providers of a name. For shared names, only the first one waits."""
         if shared and self._latest is not None:
             return
-        self._wait(self._since + (min(self.listen, LISTEN_SECONDS) if shared else self.listen) - uptime(), service_url)
+        listen_seconds = self.listen
+        if shared:
+            listen_seconds = min(listen_seconds, LISTEN_SECONDS)
+        self._wait(self._since + listen_seconds - uptime(), service_url)
         if self._transport.announcement_count - len(self.offers) >= SLOW_REPLY_ANNOUNCEMENTS:
             self._wait(self._since + beacon.QUERY_TIMEOUT_SECONDS - uptime(), service_url)
         self._transport.settle()
 
     def _is_uncontested(self, app: str) -> bool:
         """Return whether a claim may skip the wait for rivals. See `RIVAL_WAIT_SECONDS`."""
-        return self._contested in self.announced and self._view.count(app) <= len(self.offers)
+        has_established_offer = self._established in self.announced
+        is_only_provider = self._view.count(app) <= len(self.offers)
+        return has_established_offer and is_only_provider
 
     def _pace_fast_claim(self, service_url: ServiceURL) -> None:
         with self._lock:
-            self._turn = turn = max(self._turn + FAST_CLAIM_GAP_SECONDS, uptime())
-        self._wait(turn - uptime(), service_url)
+            claim_at = max(self._last_fast_claim_at + FAST_CLAIM_GAP_SECONDS, uptime())
+            self._last_fast_claim_at = claim_at
+        self._wait(claim_at - uptime(), service_url)
 
     def _wait_for_rivals(self, mine: Offer) -> None:
         """Wait for concurrent claims of an announced name, and raise `ServiceTaken` if one of them wins."""
         started = uptime()
         self._transport.settle()
-        self._wait(max(RIVAL_WAIT_SECONDS, 2 * (uptime() - started)), mine.service_url)  # a rival may be as slow
+        settle_seconds = uptime() - started
+        self._wait(max(RIVAL_WAIT_SECONDS, 2 * settle_seconds), mine.service_url)  # a rival may be as slow
         self._transport.settle()
         self._check_name_free(mine.service_url, mine.name)
-        self._contested = mine.name
+        self._established = mine.name
 
-    def _check_name_free(self, service_url: ServiceURL, mine: str) -> None:
+    def _check_name_free(self, service_url: ServiceURL, our_announcement: str | None) -> None:
         """Raise `ServiceTaken` if another process provides this service.
 
-        `mine` is our announcement's name, or empty if we have none yet. The smaller name wins a tie.
+        Before we have announced it, any other provider wins. Afterwards, the announcement whose name sorts first does.
         """
         for other in self._view.providers(service_url):
-            if other.name != mine and (not mine or other.name < mine):
+            if our_announcement is None or other.name < our_announcement:
                 host = other.server[0] if other.server else "another host"
                 raise ServiceTaken(
                     f"{service_url} is already registered by a process on {host}. Use another app or name, or "
@@ -272,9 +279,7 @@ class Publisher:
             self._server.start()
             address = None if target is None else Address.parse(self._server.serve(target))
             service = draft.service._replace(url=endpoint or str(address))
-            name = beacon.new_name(ANNOUNCEMENT_KIND)
-            if skip_wait:
-                name = f"{ANNOUNCEMENT_KIND}-0000{name[-12:]}"
+            name = _new_announcement_name(wins_ties=skip_wait)
             self._served[key] = address
             offer = replace(draft, name=name, service=service, unhealthy=unhealthy or "")
             # Lend before announcing, since a borrower may call immediately.
@@ -424,6 +429,16 @@ def _logged(what: str) -> Iterator[None]:
         yield
     except Exception:
         log.exception("%s", what)
+
+
+def _new_announcement_name(*, wins_ties: bool) -> str:
+    """Return a unique name. To win ties, its random part starts with zeros, and so sorts before almost any other."""
+    name = beacon.new_name(ANNOUNCEMENT_KIND)
+    if not wins_ties:
+        return name
+    kind, _, digits = name.rpartition("-")
+    zeros = "0000"
+    return f"{kind}-{zeros}{digits[len(zeros) :]}"
 
 
 def _closed_error(service_url: ServiceURL) -> DiscoveryError:

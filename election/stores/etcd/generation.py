@@ -4,6 +4,9 @@ Every revision takes one Raft log entry, so `applied entries - revision` never d
 keeps the revision but starts a new log, which makes the difference smaller than it has ever been. The `generation` key
 stores a lower bound on the difference at the time it was written.
 
+For example, a cluster at revision 100 has applied 110 entries, and the key stores 10. After a restore it is still at
+revision 100, but has applied only 5 entries. The difference of -95 is below the stored bound.
+
 The check stops working once the restored cluster has logged as many entries without a revision (failed transactions,
 logins) as the snapshot had revisions. Every new connection therefore runs it first.
 
@@ -52,10 +55,20 @@ def was_restored(stored: Generation | None, first: MemberState, second: MemberSt
         first, second: Two consecutive samples of that member's state.
         seen: The highest revision this process has seen in the generation, or infinity if it has seen a later one.
     """
-    if stored is None or stored.cluster != second.cluster or second.revision < seen:
-        return True
-    # The two numbers in a sample are not read atomically. Combining two samples gives an upper bound on the difference.
-    return second.applied is not None and second.applied + 1 - first.revision < stored.bound
+    if stored is None:
+        return True  # nothing shows that it was not
+    if stored.cluster != second.cluster:
+        return True  # the key was written in another cluster
+    if second.revision < seen:
+        return True  # writes that this process has seen are gone
+    if second.applied is None:
+        return False  # this member does not report its log, so there is nothing more to check
+
+    # A sample's two numbers are not read atomically, so a write in between could look like a restore. Take the most
+    # that the difference can be: the later count of entries, less the earlier revision.
+    most_entries = second.applied + 1  # an entry may have raised the revision, but not be counted yet
+    upper_bound = most_entries - first.revision
+    return upper_bound < stored.bound
 
 
 def lower_bound(first: MemberState, second: MemberState) -> int:

@@ -59,11 +59,18 @@ class StreamingTable(AssignmentTable):
         """The payload and size of each unfinished item."""
         self._attempts = attempts
         self._requeued = set[int]()
+        """Dead letters that are being retried. The base class still counts them as done."""
+        self._suspects = set[int]()
+        """Items that are assigned singly, because a worker died while holding them."""
+
+        # For `expire`: what the previous feeder's own process held, and when to stop waiting for it.
         self._local_items = {*local_items}
         self._local_deadline = now + local_timeout
-        self._loop_started_at = dict[str, float]()  # start time of each loop that had no previous feeder
-        self._suspects = set[int]()  # assigned singly, because a worker died while holding them
+
+        # For `_may_try`: when each loop without a previous feeder started, and when each item last failed.
+        self._loop_started_at = dict[str, float]()
         self._failed_at = dict.fromkeys(self.failed_items, now)
+
         for number, history in self.failed_items.items():
             if history.state is AttemptState.REQUEUED:
                 self.requeue(number, in_doubt=True)
@@ -90,7 +97,7 @@ class StreamingTable(AssignmentTable):
     @property
     def dead_letters(self) -> int:
         """The number of dead-lettered items."""
-        return sum(history.state is AttemptState.DEAD_LETTERED for history in self.failed_items.values())
+        return sum(1 for history in self.failed_items.values() if history.state is AttemptState.DEAD_LETTERED)
 
     def progress(self, own: str = "") -> Progress:
         """See `AssignmentTable.progress`. Requeued items still count as done."""
@@ -171,7 +178,7 @@ class StreamingTable(AssignmentTable):
         """Release unclaimed items. Workers process items in order, so the first one is suspected of a crash."""
         numbers = [*numbers]
         super()._end_doubt(numbers, now)
-        self._suspect([number for number in numbers if number in self._free], "", first=True)
+        self._suspect([number for number in numbers if number in self._free], "", blame_first=True)
 
     def with_failure(
         self, number: int, consumer: str, who: str, error: str, position: object, skip: int = 0
@@ -179,8 +186,9 @@ class StreamingTable(AssignmentTable):
         """Return a reserved item's history with one more failure. `settle` applies it."""
         before = self.failed_items.get(number, ItemAttempts(number, position, skip=skip))
         attempts = before.attempts + 1
-        last = attempts >= self._attempts and self.dead_letters < MAX_DEAD_LETTERS and self._is_item_at_fault(number)
-        state = AttemptState.DEAD_LETTERED if last else before.state
+        state = before.state
+        if attempts >= self._attempts and self.dead_letters < MAX_DEAD_LETTERS and self._is_item_at_fault(number):
+            state = AttemptState.DEAD_LETTERED
         return replace(before, attempts=attempts, who=who, consumer=consumer, error=error, state=state)
 
     def _is_item_at_fault(self, number: int) -> bool:
@@ -188,17 +196,24 @@ class StreamingTable(AssignmentTable):
 
         Otherwise a shared dependency may be down, such as a database that is restarting.
         """
-        left = self.size - self._mark - self._done.bit_count()
-        done = self._succeeded() > self._succeeded_before.get(number, -1)
-        return done or left <= sum(not self.is_done(other) for other in self.failed_items)
+        if self._succeeded() > self._succeeded_before.get(number, -1):  # -1: this is its first failure
+            return True
+        unfinished_count = self.size - self._finished()
+        failing = [other for other in self.failed_items if not self.is_done(other)]
+        return unfinished_count <= len(failing)
+
+    def _finished(self) -> int:
+        """Return how many items are done: all below the mark, and one for each bit of those above it."""
+        return self._mark + self._done.bit_count()
 
     def _succeeded(self) -> int:
-        return self._mark + self._done.bit_count() - self.dead_letters
+        return self._finished() - self.dead_letters
 
     def settle(self, history: ItemAttempts, now: float) -> None:
         """Apply a stored failure: dead-letter the item, or schedule its retry."""
         self._succeeded_before.setdefault(history.number, self._succeeded())
-        self.failed_items[history.number], self._failed_at[history.number] = history, now
+        self.failed_items[history.number] = history
+        self._failed_at[history.number] = now
         if history.state is AttemptState.DEAD_LETTERED:
             self._finish(history.number)
         else:
@@ -237,23 +252,35 @@ class StreamingTable(AssignmentTable):
         return self.data.get(number, (None, 0))[0]
 
     def _is_ready(self, number: int, consumer: str, now: float) -> bool:
+        if not super()._is_ready(number, consumer, now):
+            return False
+        if number in self._requeued and number not in self.data:
+            return False  # it has not been reread yet
         history = self.failed_items.get(number)
-        ready = super()._is_ready(number, consumer, now) and (number in self.data or number not in self._requeued)
-        return ready and (history is None or self._may_try(consumer, history))
+        return history is None or self._may_try(consumer, history)
 
     def _may_try(self, consumer: str, history: ItemAttempts) -> bool:
         """Return whether a loop may try a failed item; see the module docstring."""
-        if not history.consumer or history.consumer in self.sessions:
-            return True  # its process died, perhaps for another reason, or its loop survived the error
-        is_new = self._loop_started_at.get(consumer, -math.inf) >= self._failed_at[history.number]
-        return is_new or (history.attempts < 2 and len(self.sessions) > 1)
+        if _was_crash(history):
+            return True  # the process may have died for another reason
+        if history.consumer in self.sessions:
+            return True  # its loop survived the error
+        started_at = self._loop_started_at.get(consumer, -math.inf)
+        if started_at >= self._failed_at[history.number]:
+            return True
+        has_been_retried = history.attempts > 1
+        is_last_loop = len(self.sessions) <= 1
+        return not has_been_retried and not is_last_loop
 
-    def _suspect(self, numbers: list[int], who: str, *, first: bool = False) -> None:
+    def _suspect(self, numbers: list[int], who: str, *, blame_first: bool = False) -> None:
         """Assign a dead worker's items singly from now on, and count a failure if one item is the likely cause."""
+        if not numbers:
+            return
         self._suspects.update(numbers)
-        if len(numbers) == 1 or (first and numbers):
-            self._free[numbers[0]] = RESERVED
-            self.crashes.append((numbers[0], who))
+        if blame_first or len(numbers) == 1:
+            culprit = numbers[0]
+            self._free[culprit] = RESERVED
+            self.crashes.append((culprit, who))
 
     def _finish(self, number: int) -> None:
         self._suspects.discard(number)
@@ -266,5 +293,15 @@ class StreamingTable(AssignmentTable):
 
     def _backoff(self, history: ItemAttempts) -> float:
         """Return the backoff in seconds for a failed item. The first crash is retried immediately."""
-        failures = history.attempts - (not history.consumer)
-        return min(MAX_RETRY_SECONDS, FIRST_RETRY_SECONDS * 2 ** min(failures - 1, 30)) if failures > 0 else 0.0
+        failures = history.attempts
+        if _was_crash(history):
+            failures -= 1
+        if failures <= 0:
+            return 0.0
+        doublings = min(failures - 1, 30)  # so that the power cannot overflow
+        return min(MAX_RETRY_SECONDS, FIRST_RETRY_SECONDS * 2.0**doublings)
+
+
+def _was_crash(history: ItemAttempts) -> bool:
+    """Return whether an item's last failure was the death of its process, which no loop could report."""
+    return not history.consumer
