@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import itertools
 import random
 import signal
 import sys
@@ -258,54 +259,61 @@ async def body(store: str, reached: list[str]) -> None:
     reached.append("left")
 
 
-class Stepper:
-    """Drives a coroutine, and cancels its own task just before the n-th suspension."""
+class CancelAtAwait:
+    """Runs a coroutine in a task, and cancels that task when the coroutine suspends for the `number`-th time.
 
-    def __init__(self, inner: Coroutine[Any, Any, None], number: int, again: bool) -> None:
-        self.inner, self.number, self.again = inner, number, again
-        self.suspensions = 0
+    asyncio has no hook for a suspension. So this stands between the task and the coroutine, where it sees each future
+    that the coroutine waits for. With `again`, it also cancels at every later suspension.
+    """
+
+    def __init__(self, coroutine: Coroutine[Any, Any, None], number: int, *, again: bool) -> None:
+        self._coroutine = coroutine
+        self._number = number
+        self._again = again
+        self.has_cancelled = False
+
+    async def run(self) -> None:
+        """Wait for the task to end, and check that it has not swallowed a cancellation."""
+        self._task = asyncio.ensure_future(self)
+        await asyncio.wait({self._task})
+        assert self._task.cancelled() == self.has_cancelled, self._task
 
     def __await__(self) -> Any:
-        value: Any = None
         error: BaseException | None = None
-        while True:
+        for suspension in itertools.count(1):
+            # 1. Run the coroutine until it waits for a future.
             try:
-                future = self.inner.send(value) if error is None else self.inner.throw(error)
+                future = self._resume(error)
             except StopIteration:
                 return
-            self.suspensions += 1
-            if self.suspensions == self.number or (self.again and self.suspensions > self.number):
-                task = asyncio.current_task()
-                assert task is not None
-                task.cancel()
-            value, error = None, None
+            # 2. Cancel, if this is the place.
+            if suspension == self._number or (self._again and self.has_cancelled):
+                self._task.cancel()
+                self.has_cancelled = True
+            # 3. Have the task wait for that future, as a plain `await` would.
+            error = None
             try:
-                value = yield future
-            except BaseException as exc:  # noqa: BLE001 - forwarded to the inner coroutine
+                yield future
+            except BaseException as exc:  # noqa: BLE001 - forwarded to the coroutine
                 error = exc
+
+    def _resume(self, error: BaseException | None) -> Any:
+        if error is None:
+            return self._coroutine.send(None)
+        return self._coroutine.throw(error)
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["once", "repeatedly"])
 def test_cancelling_at_any_await_leaks_nothing(old_store: str, again: bool) -> None:
-    number, ends = 0, set[str]()
-    while True:
-        number += 1
-        reached: list[str] = []
-        stepper = Stepper(body(old_store, reached), number, again)
-
-        async def main(stepper: Stepper = stepper) -> None:
-            async def stepping() -> None:
-                await stepper
-
-            task = asyncio.create_task(stepping())
-            await asyncio.wait({task})
-            assert task.cancelled() == (stepper.suspensions >= stepper.number), task
-
-        run(old_store, main)
-        ends.add(reached[-1] if reached else "waiting")
-        if stepper.suspensions < number:
-            break
-    assert ends == {"waiting", "elected", "lost", "left"}
+    last_stages = set[str]()
+    for number in itertools.count(1):
+        stages = ["waiting"]
+        attempt = CancelAtAwait(body(old_store, stages), number, again=again)
+        run(old_store, attempt.run)  # fails on a leak
+        last_stages.add(stages[-1])
+        if not attempt.has_cancelled:
+            break  # the body has no further await
+    assert last_stages == {"waiting", "elected", "lost", "left"}
     assert number >= 5
 
 

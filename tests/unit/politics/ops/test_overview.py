@@ -217,18 +217,27 @@ def test_old_lock_reappears_when_used_again(full: Register, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("state", State)
-@pytest.mark.parametrize("note", [{}, {"slot": 7}])
+@pytest.mark.parametrize("note", [{}, {"slot": 7}], ids=["lock", "worker"])
 def test_old_lock_shortcut_agrees_with_importance(state: State, note: dict[str, int]) -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
-        record, old = LeaseCell(register, "x").record(1, state, ttl=10.0, note=note, before=None), 0
-        for orders, held, ago in itertools.product(({}, {PAUSED: True}), (1, DAY, WEEK), (60, DAY, 2 * DAY, 3 * WEEK)):
-            ended = {"fence": round(1000 * (NOON - ago - held)), "at_ms": round(1000 * (NOON - ago)), "orders": orders}
-            left = replace(record, **ended)
-            found = read_row(lambda _, left=left: left, "x", "memory://", NOON)  # type: ignore[misc]
-            if is_old_lock(left.encode(), NOON):
-                old += 1
-                assert not importance(found)
-    assert bool(old) is not bool(note)
+        template = LeaseCell(register, "x").record(1, state, ttl=10.0, note=note, before=None)
+    possible_orders = ({}, {PAUSED: True})
+    seconds_held = (1, DAY, WEEK)
+    seconds_ago = (60, DAY, 2 * DAY, 3 * WEEK)
+    records = []
+    for orders, held, ago in itertools.product(possible_orders, seconds_held, seconds_ago):
+        written_at = NOON - ago
+        elected_at = written_at - held
+        records.append(replace(template, fence=round(1000 * elected_at), at_ms=round(1000 * written_at), orders=orders))
+
+    old_locks = [record for record in records if is_old_lock(record.encode(), NOON)]
+
+    if note:
+        assert not old_locks
+    else:
+        assert old_locks
+    for record in old_locks:
+        assert importance(read_row({"x": record}.get, "x", "memory://", NOON)) == UNUSED
 
 
 def test_leader_changes_are_seen_between_listings(full: Register, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -262,37 +271,41 @@ def test_broken_groups_are_kept_when_rows_are_truncated(full: Register) -> None:
 
 
 LOCK: dict[str, Any] = {"members": (), "note": {}, "since": NOON - 60}
+"""A lock that was held for a minute."""
 SERVICE = LOCK | {"since": NOON - 2 * WEEK}
 """A long-held lease with no announced members, e.g. Celery beat."""
 OPEN = State.OPEN
 
+UNUSED = 0
+IN_USE = 1
+SUSPECT = 2
+IMPORTANCE_CASES = {
+    # Name: the row, the seconds since its last write, and its importance.
+    "worker that leads": (row(), 1, IN_USE),
+    "held lock": (row(**LOCK), 1, IN_USE),
+    "lock released for less time than it was held": (row(**LOCK, state=OPEN), 59, IN_USE),
+    "lock released for longer than it was held": (row(**LOCK, state=OPEN), 61, UNUSED),
+    "released lock that is paused": (row(**LOCK, state=OPEN, paused=True), 61, IN_USE),
+    "lock abandoned a minute ago": (row(**LOCK), 61, IN_USE),
+    "lock abandoned a day ago": (row(**LOCK), DAY, UNUSED),
+    "service abandoned within a week": (row(**SERVICE), WEEK - 1, IN_USE),
+    "service released within a week": (row(**SERVICE, state=OPEN), WEEK - 1, IN_USE),
+    "service released a week ago": (row(**SERVICE, state=OPEN), WEEK, UNUSED),
+    "lock that was never held": (row(**LOCK | {"since": 0.0}, state=State.VACANT), DAY, UNUSED),
+    "released lease with a member": (row(state=OPEN, note={}), DAY, IN_USE),
+    "worker that has just stopped": (row(state=OPEN, members=()), 61, SUSPECT),
+    "silent leader that is still announced": (row(), WEEK, SUSPECT),
+    "worker gone for a day": (row(members=()), DAY, IN_USE),
+    "worker gone for a week": (row(members=()), WEEK, UNUSED),
+    "idle job whose next tick is ahead": (idle_job("bill", next=round(1000 * (NOON + 4 * WEEK))), 3 * WEEK, SUSPECT),
+    "idle job that is a week overdue": (idle_job("bill", next=round(1000 * (NOON + 2 * WEEK))), 3 * WEEK, UNUSED),
+    "unfinished feed": (row(**LOCK, state=OPEN, items=ItemCounts(None, 2, {}, is_feed=True)), 61, SUSPECT),
+    "finished feed": (row(**LOCK, state=OPEN, items=ItemCounts(3, 3, {}, is_feed=True)), 61, UNUSED),
+    "no record": (row(pid=None), 1, IN_USE),
+    "unreadable record": (row(pid=None, record_error="the cell holds pork"), 1, SUSPECT),
+}
 
-@pytest.mark.parametrize(
-    ("found", "age", "expected"),
-    [
-        (row(), 1, 1),
-        (row(**LOCK), 1, 1),
-        (row(**LOCK, state=OPEN), 59, 1),
-        (row(**LOCK, state=OPEN), 61, 0),
-        (row(**LOCK, state=OPEN, paused=True), 61, 1),
-        (row(**LOCK), 61, 1),
-        (row(**LOCK), DAY, 0),
-        (row(**SERVICE), WEEK - 1, 1),
-        (row(**SERVICE, state=OPEN), WEEK - 1, 1),
-        (row(**SERVICE, state=OPEN), WEEK, 0),
-        (row(**LOCK | {"since": 0.0}, state=State.VACANT), DAY, 0),
-        (row(state=OPEN, note={}), DAY, 1),
-        (row(state=OPEN, members=()), 61, 2),
-        (row(), WEEK, 2),
-        (row(members=()), DAY, 1),
-        (row(members=()), WEEK, 0),
-        (idle_job("bill", next=round(1000 * (NOON + 4 * WEEK))), 3 * WEEK, 2),
-        (idle_job("bill", next=round(1000 * (NOON + 2 * WEEK))), 3 * WEEK, 0),
-        (row(**LOCK, state=OPEN, items=ItemCounts(None, 2, {}, is_feed=True)), 61, 2),
-        (row(**LOCK, state=OPEN, items=ItemCounts(3, 3, {}, is_feed=True)), 61, 0),
-        (row(pid=None), 1, 1),
-        (row(pid=None, record_error="the cell holds pork"), 1, 2),
-    ],
-)
+
+@pytest.mark.parametrize(("found", "age", "expected"), list(IMPORTANCE_CASES.values()), ids=list(IMPORTANCE_CASES))
 def test_importance_of_a_row(found: Sample, age: float, expected: int) -> None:
     assert importance(found(NOON + age)) == expected

@@ -3,7 +3,7 @@
 import pytest
 
 from election import LeaseTerm
-from politics.sharing.assignment_table import AssignmentTable, first_fence
+from politics.sharing.assignment_table import AssignmentTable, ItemAssignment, first_fence
 from politics.sharing.coordinator import Coordinator, SessionStream
 from politics.sharing.progress import Progress
 from tests.support.fakes import World
@@ -11,6 +11,10 @@ from tests.support.fakes import World
 pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
 
 TIMEOUT = 20.0
+ROUND = 7
+"""The round that the coordinator serves."""
+NO_ROUND = 0
+"""The round of a consumer that joins for the first time."""
 
 
 @pytest.fixture
@@ -27,7 +31,7 @@ def coordinator(lease_term: LeaseTerm) -> Coordinator:
     return Coordinator(
         lease_term,
         table,
-        7,
+        ROUND,
         "own",
         works=True,
         record=lambda: lease_term.valid,
@@ -41,57 +45,83 @@ def items(coordinator: Coordinator) -> dict[str, list[int]]:
     return found
 
 
-def test_session_ends_on_a_clean_close_but_not_on_a_broken_connection(coordinator: Coordinator) -> None:
-    for consumer, left, stays in (("a", False, True), ("b", True, False)):
-        session = SessionStream(coordinator, consumer, f"host:{consumer}", 0, {})
-        assert session.next_batch() == [coordinator.lease_term.fence, 7, []]
-        (assignment,) = coordinator.exchange(consumer, [], 1) or [None]
-        assert assignment
-        assert session.next_batch() == []
-        session.left = left
-        session.cancel()
-        assert items(coordinator).get(f"host:{consumer}") == ([assignment.number] if stays else None)
+def new_session(
+    coordinator: Coordinator,
+    consumer: str,
+    *,
+    round_number: int = NO_ROUND,
+    claims: dict[int, int] | None = None,
+    session_number: int = 1,
+) -> SessionStream:
+    """Return a session. Its first `next_batch` joins, the second confirms it, and later ones renew it."""
+    return SessionStream(coordinator, consumer, f"host:{consumer}", round_number, claims or {}, session_number)
+
+
+def take_one_item(coordinator: Coordinator, consumer: str, session_number: int = 1) -> ItemAssignment:
+    assignments = coordinator.exchange(consumer, finished=[], wanted=1, session_number=session_number)
+    assert assignments is not None
+    (assignment,) = assignments
+    return assignment
+
+
+def disconnect(session: SessionStream, *, cleanly: bool) -> None:
+    session.left = cleanly
+    session.cancel()
+
+
+@pytest.mark.parametrize("cleanly", [True, False], ids=["clean close", "broken connection"])
+def test_session_ends_on_a_clean_close_but_not_on_a_broken_connection(coordinator: Coordinator, cleanly: bool) -> None:
+    session = new_session(coordinator, "a")
+    assert session.next_batch() == [coordinator.lease_term.fence, ROUND, []]
+    item = take_one_item(coordinator, "a")
+    assert session.next_batch() == []
+    disconnect(session, cleanly=cleanly)
+    if cleanly:
+        assert "host:a" not in items(coordinator)
+    else:
+        assert items(coordinator) == {"host:a": [item.number]}
 
 
 def test_closing_an_unconfirmed_session_keeps_its_items(coordinator: Coordinator) -> None:
-    SessionStream(coordinator, "a", "host:a", 0, {}).next_batch()
-    (assignment,) = coordinator.exchange("a", [], 1) or [None]
-    assert assignment
-    again = SessionStream(coordinator, "a", "host:a", 7, {assignment.number: assignment.fence})
-    assert again.next_batch() == [coordinator.lease_term.fence, 7, [0]]
-    again.left = True
-    again.cancel()
-    assert items(coordinator) == {"host:a": [0]}
+    new_session(coordinator, "a").next_batch()
+    item = take_one_item(coordinator, "a")
+    again = new_session(coordinator, "a", round_number=ROUND, claims={item.number: item.fence})
+    assert again.next_batch() == [coordinator.lease_term.fence, ROUND, [item.number]]
+    disconnect(again, cleanly=True)
+    assert items(coordinator) == {"host:a": [item.number]}
 
 
 def test_requests_from_an_earlier_session_are_rejected(coordinator: Coordinator) -> None:
-    SessionStream(coordinator, "a", "host:a", 7, {}, 2).next_batch()
+    earlier = 1
+    current = 2
+    new_session(coordinator, "a", round_number=ROUND, session_number=current).next_batch()
+    first_item = 0
+    its_fence = 1
     with pytest.raises(LookupError):
-        coordinator.exchange("a", [(0, 1, "done", None)], 1, 1)
+        coordinator.exchange("a", finished=[(first_item, its_fence, "done", None)], wanted=1, session_number=earlier)
     assert coordinator.status()["done"] == 0
-    (assignment,) = coordinator.exchange("a", [], 1, 2) or [None]
-    assert assignment
+    item = take_one_item(coordinator, "a", session_number=current)
     with pytest.raises(LookupError):
-        SessionStream(coordinator, "a", "host:a", 7, {}, 1).next_batch()
-    assert items(coordinator) == {"host:a": [assignment.number]}
+        new_session(coordinator, "a", round_number=ROUND, session_number=earlier).next_batch()
+    assert items(coordinator) == {"host:a": [item.number]}
 
 
 def test_all_requests_are_rejected_after_the_lease_ends(coordinator: Coordinator) -> None:
-    session = SessionStream(coordinator, "a", "host:a", 0, {})
+    session = new_session(coordinator, "a")
     session.next_batch()
     coordinator.lease_term.resign()
     with pytest.raises(LookupError):
         session.next_batch()
     with pytest.raises(LookupError):
-        coordinator.exchange("a", [], 1)
+        coordinator.exchange("a", finished=[], wanted=1)
     with pytest.raises(LookupError):
-        SessionStream(coordinator, "b", "host:b", 0, {}).next_batch()
+        new_session(coordinator, "b").next_batch()
 
 
 def test_nothing_is_assigned_during_a_handover(coordinator: Coordinator) -> None:
-    SessionStream(coordinator, "a", "host:a", 0, {}).next_batch()
+    new_session(coordinator, "a").next_batch()
     coordinator.lease_term.ask_to_stop("asked to stop")
     coordinator.run()
     with pytest.raises(LookupError):
-        coordinator.exchange("a", [], 1)
+        coordinator.exchange("a", finished=[], wanted=1)
     assert coordinator.progress() == Progress().encode()
