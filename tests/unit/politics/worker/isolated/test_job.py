@@ -30,7 +30,9 @@ def new_run(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setitem(sys.modules, "__main__", types.ModuleType("__main__"))
     bill = importlib.import_module("billing").bill
-    assignment = types.SimpleNamespace(number=1, tick=None, event_fields={}, label="run 1", takeover=False, attempt=1)
+    assignment = types.SimpleNamespace(
+        number=1, tick=None, zone=None, event_fields={}, label="run 1", takeover=False, attempt=1
+    )
 
     def new_run(source):
         file.write_text(source)
