@@ -12,16 +12,16 @@ nav:
       - Introduction: README.md
       - Installation: docs/installation.md
       - Quickstart: docs/quickstart.md
-      - Concepts: docs/concepts.md
-      - TokenWorker: docs/token-worker.md
-      - Scheduler: docs/scheduler.md
-      - Web applications: docs/web-applications.md
-      - Service registry: docs/registry.md
-      - Stores: docs/stores.md
-      - Deployment: docs/deployment.md
-      - Monitoring: docs/monitoring.md
+      - Schedule the shop's jobs: docs/tutorial-jobs.md
+      - Add a service: docs/tutorial-service.md
+      - Test the shop: docs/tutorial-tests.md
+      - Deploy the shop: docs/tutorial-deploy.md
   - Guides:
+      - Concepts: docs/concepts.md
       - Leader election:
+          - TokenWorker: docs/token-worker.md
+          - Scheduler: docs/scheduler.md
+          - Web applications: docs/web-applications.md
           - Schedules: docs/schedules.md
           - Failures: docs/failures.md
           - Cron jobs: docs/cron.md
@@ -32,13 +32,17 @@ nav:
           - Celery, APScheduler and others: docs/recipes.md
           - Testing: docs/testing.md
       - Service discovery:
+          - Service registry: docs/registry.md
           - Peers and networks: docs/peers.md
           - HTTP clients: docs/http.md
           - Borrowing: docs/borrowing.md
+      - Production:
+          - Stores: docs/stores.md
+          - Deployment: docs/deployment.md
+          - Monitoring: docs/monitoring.md
   - Operations:
       - Operating a store: docs/store-operations.md
       - Kubernetes: docs/kubernetes.md
-      - Monitoring reference: docs/monitoring-reference.md
       - Run history: docs/history.md
       - On call and troubleshooting: docs/on-call.md
       - Security: docs/security.md
@@ -54,27 +58,32 @@ nav:
       - Tuple spaces and rings: docs/tuples.md
   - Reference:
       - Command line: docs/cli.md
+      - Worker reference: docs/worker-reference.md
       - Schedules reference: docs/schedules-reference.md
       - Failures reference: docs/failures-reference.md
       - Locks reference: docs/locks-reference.md
       - Leases reference: docs/leases-reference.md
       - asyncio reference: docs/asyncio-reference.md
-      - docs/reference/politics.md
-      - docs/reference/politics.leading.md
-      - docs/reference/politics.sharing.feeds.md
-      - docs/reference/politics.jobs.md
-      - docs/reference/politics.integrations.md
-      - docs/reference/politics.testing.md
-      - docs/reference/election.md
-      - docs/reference/election.testing.md
-      - docs/reference/discovery.md
-      - docs/reference/discovery.tuples.md
-      - docs/reference/discovery.remote.md
-      - docs/reference/discovery.rings.md
-      - docs/reference/discovery.registry.md
-      - docs/reference/discovery.http.md
-      - docs/reference/discovery.beacon.md
-      - docs/reference/discovery.errors.md
+      - Registry reference: docs/registry-reference.md
+      - Store reference: docs/store-reference.md
+      - Monitoring reference: docs/monitoring-reference.md
+      - Python API:
+          - docs/reference/politics.md
+          - docs/reference/politics.leading.md
+          - docs/reference/politics.sharing.feeds.md
+          - docs/reference/politics.jobs.md
+          - docs/reference/politics.integrations.md
+          - docs/reference/politics.testing.md
+          - docs/reference/election.md
+          - docs/reference/election.testing.md
+          - docs/reference/discovery.md
+          - docs/reference/discovery.tuples.md
+          - docs/reference/discovery.remote.md
+          - docs/reference/discovery.rings.md
+          - docs/reference/discovery.registry.md
+          - docs/reference/discovery.http.md
+          - docs/reference/discovery.beacon.md
+          - docs/reference/discovery.errors.md
       - Examples: examples/README.md
   - Internals:
       - Design: docs/design.md
@@ -99,6 +108,7 @@ theme:
   icon: {logo: material/vote}
   features:
     - navigation.tabs
+    - navigation.sections
     - navigation.footer
     - navigation.top
     - toc.follow

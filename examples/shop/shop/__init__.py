@@ -1,1 +1,1 @@
-"""The application that the manual builds. Run its commands in examples/shop."""
+"""The application that the manual builds, starting at docs/tutorial-jobs.md. Run its commands in examples/shop."""

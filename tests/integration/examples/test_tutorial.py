@@ -1,6 +1,5 @@
-"""The quickstart's code blocks, run step by step with shorter timings."""
+"""The workers of the quickstart and the TokenWorker guide, run with shorter timings."""
 
-import re
 import signal
 import sys
 from pathlib import Path
@@ -8,46 +7,51 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import politics
+from tests.support.documentation import blocks
 from tests.support.processes import ROOT, running, suspend
 
-STEPS = re.findall(r"^```python\n(.*?)^```$", (ROOT / "docs/quickstart.md").read_text(), re.MULTILINE | re.DOTALL)
-RUN = (sys.executable, "-c", "from politics.cli import main; main()", "run", "billing.py:Billing")
+RUN = (sys.executable, "-c", "from politics.cli import main; main()", "run", "mailer.py")
 QUICK = (*RUN, "--lease-ttl", "1")  # for tests with a failover
 
 
 @pytest.fixture(autouse=True)
 def tutorial(tmp_path: Path, old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Work in an empty directory, with the store configured as in the quickstart."""
+    """Work in an empty directory, with a store of its own."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("POLITICS_STORE", old_store)
 
 
+def save_mailer(page: str, containing: str) -> None:
+    (code,) = [block for block in blocks(ROOT / "docs" / page) if containing in block]
+    Path("mailer.py").write_text(code)
+
+
 def test_standby_takes_over_when_the_leader_is_killed() -> None:
-    Path("billing.py").write_text(STEPS[0])
+    save_mailer("quickstart.md", "class Mailer")
     with running(*QUICK) as first:
-        first.line("writing bills, iteration 1")
+        first.line("Dear Bob")
         with running(*QUICK) as second:
             second.line("waiting to be elected")
             first.kill()
-            second.line("writing bills, iteration ")
+            second.line("Dear Bob")
 
 
 def test_next_lists_ticks_and_trigger_runs_one() -> None:
-    Path("billing.py").write_text(STEPS[1])
-    assert politics("next", "billing.py:Billing", "-n", 3).out.count("CE") == 3
+    save_mailer("token-worker.md", "Europe/Berlin")
+    assert politics("next", "mailer.py", "-n", 3).out.count("CE") == 3
     with running(*RUN) as worker:
         worker.line("elected leader")
-        assert politics("trigger", "billing").status == 0
-        worker.line("writing the bills of 2")
+        assert politics("trigger", "mailer").status == 0
+        worker.line("sending the letters of 2")
 
 
-def test_ledger_rejects_a_paused_leader() -> None:
-    Path("billing.py").write_text(STEPS[2])
+def test_outbox_rejects_a_paused_leader() -> None:
+    save_mailer("token-worker.md", "FenceGuard")
     with running(*QUICK, "--schedule", "* * * * * *") as first:
-        first.line("writing the bill of")
+        first.line("writing the letter of")
         suspend(first.popen)
         with running(*QUICK, "--schedule", "* * * * * *") as second:
-            second.line("is in the ledger")
+            second.line("is in the outbox")
             first.popen.send_signal(signal.SIGCONT)
-            first.line("StaleFence: ledger:")
-            assert not any("is in the ledger" in line for line in first.lines)
+            first.line("StaleFence: outbox:")
+            assert not any("is in the outbox" in line for line in first.lines)

@@ -81,3 +81,12 @@ def test_unit_is_valid(module: str, tmp_path: Path) -> None:
     done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, timeout=DEADLINE)
     assert done.returncode == 0, done.stderr
     assert unit.name not in done.stderr  # an unknown setting is only a warning
+
+
+def test_reader_who_saves_each_file_ends_up_with_the_example() -> None:
+    pages = "".join(page.read_text() for page in ROOT.glob("docs/tutorial-*.md"))
+    pages = pages.replace("/etc/systemd/system/", "deploy/")
+    saved = dict(re.findall(r"Save this as\s`(\S+)`:\n\n```\w+\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL))
+    files = [*SHOP.glob("*/[!_]*.py"), *SHOP.glob("deploy/*")]
+    docstring = re.compile(r'\A""".*"""\n+')
+    assert saved == {str(file.relative_to(SHOP)): docstring.sub("", file.read_text()) for file in files}

@@ -130,10 +130,10 @@ def test_design_page_lists_exactly_the_record_fields() -> None:
 
 
 def test_every_worker_option_is_documented() -> None:
-    text = "".join((ROOT / page).read_text() for page in ("docs/token-worker.md", "docs/schedules.md"))
+    text = "".join((ROOT / page).read_text() for page in ("docs/worker-reference.md", "docs/schedules.md"))
     rows = "".join(re.findall(r"^\| (`.*?) \|", text, re.M))
     missing = [name for name in WorkerOptions.__annotations__ if not re.search(rf"`{name}\b", rows)]
-    assert missing == [], "add them to the table of settings in docs/token-worker.md"
+    assert missing == [], "add them to the table of settings in docs/worker-reference.md"
 
 
 RUNNER = """
