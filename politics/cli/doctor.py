@@ -27,11 +27,12 @@ from politics.ops.doctor.checks import check_store
 from politics.ops.doctor.findings import Finding, Level
 from politics.ops.doctor.host import check_host
 from politics.ops.doctor.keys import check_keys
-from politics.ops.doctor.network import check_network
+from politics.ops.doctor.network import check_network, count_hosts
 from politics.ops.overview.restarts import with_current_identity
 from politics.ops.overview.snapshot import PollCache
 from politics.peers.directory import GOODBYE_TIMEOUT_SECONDS, is_shared, listening
-from politics.peers.peer import DISCOVERY_SECONDS, Peer, normalize_hostname
+from politics.peers.peer import ANNOUNCEMENT_KIND as PEER_KIND
+from politics.peers.peer import DISCOVERY_SECONDS, Peer, normalize_hostname, parse
 from politics.settings import heartbeat, interfaces
 
 COLOURS = {Level.FINE: "green", Level.ADVICE: "yellow", Level.DANGER: "red"}
@@ -63,6 +64,7 @@ def doctor(
         spinner,
         open_store(store, servers) as register,
         _discover_services(register) as services,
+        _count_other_hosts() as other_hosts,
         _discover_peers() as network,
         _discover_peers(register) as store_peers,
     ):
@@ -75,7 +77,7 @@ def doctor(
         mdns_hosts = {peer.host for peer in discovered} - {this_host}
         all_hosts = {peer.host for peer in peers} - {this_host}
         measured = network_probe.measure_network(
-            address_of(register), len(mdns_hosts), len(all_hosts - mdns_hosts), services=remote_services
+            address_of(register), other_hosts(), len(all_hosts - mdns_hosts), services=remote_services
         )
         found = [*check_host(probe.measure_host()), *check_network(measured)]
         found += check_store(register, configured, ttl, peers)
@@ -104,6 +106,28 @@ def _discover_peers(register: Register | None = None) -> Iterator[Callable[[], t
             yield lambda: (discovered(), "")
 
 
+def _is_from_other_host(sighting: Sighting) -> bool:
+    local_addresses = {"", *(str(item.ip) for item in local_interfaces())}
+    return sighting.source.partition("%")[0] not in local_addresses
+
+
+@contextlib.contextmanager
+def _count_other_hosts() -> Iterator[Callable[[], int]]:
+    """Yield a function that returns from how many other hosts mDNS has delivered a worker's announcement."""
+    senders = dict[str, tuple[str, tuple[str, ...]]]()
+
+    def on_sighting(_: Change, sighting: Sighting) -> None:
+        peer = parse(sighting.properties)
+        if peer and _is_from_other_host(sighting):
+            senders[sighting.name] = peer.host, sighting.addresses
+
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(MulticastUnavailable):
+            beacon = stack.enter_context(Beacon(interfaces(), period=heartbeat()))
+            beacon.browse(PEER_KIND, on_sighting)
+        yield lambda: count_hosts(tuple(senders.values()))
+
+
 @contextlib.contextmanager
 def _discover_services(register: Register) -> Iterator[Callable[[], tuple[dict[str, Properties], bool]]]:
     """Discover services over mDNS and in `register`.
@@ -112,7 +136,6 @@ def _discover_services(register: Register) -> Iterator[Callable[[], tuple[dict[s
     """
     announcements = dict[str, Properties]()
     remote = threading.Event()
-    local_addresses = {"", *(str(item.ip) for item in local_interfaces())}
 
     def on_announcement(name: str, properties: Properties | None) -> None:
         if properties is not None:
@@ -120,7 +143,7 @@ def _discover_services(register: Register) -> Iterator[Callable[[], tuple[dict[s
 
     def on_sighting(_: Change, sighting: Sighting) -> None:
         on_announcement(sighting.name, sighting.properties)
-        if sighting.source.partition("%")[0] not in local_addresses:
+        if _is_from_other_host(sighting):
             remote.set()
 
     def discovered() -> tuple[dict[str, Properties], bool]:

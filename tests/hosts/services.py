@@ -40,6 +40,10 @@ with Registry() as registry:
         assert echo.echo("hi") == "hi"
     print(now() - begun)
 """
+WORKER = """
+from politics import TokenWorker
+TokenWorker(group="mailer", store="memory://", lease_ttl=1).process(lambda: print("ran", flush=True))
+"""
 
 
 DOCTOR = """
@@ -95,6 +99,8 @@ def main() -> None:
     healed = now()
     back = time_of(listener, "added")
     took = {"warm": discovered - registered, "cold": cold, "removed": gone - cut, "added": back - healed}
+    line(run(one, WORKER))
+    doctors.append(multicast_finding(run(two, DOCTOR)))
     print(json.dumps({"seconds": took, "doctors": doctors}), flush=True)
 
 

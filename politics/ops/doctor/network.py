@@ -1,6 +1,6 @@
 """Findings about this host's interfaces, addresses and multicast. Pure."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 
@@ -45,6 +45,17 @@ class HostNetwork:
     in_container: bool = False
     published: str = ""
     asks_for_permission: bool = False
+
+
+def count_hosts(senders: Iterable[tuple[str, Collection[str]]]) -> int:
+    """Count the hosts behind announcements, given the host name and the addresses in each.
+
+    Neither identifies a host alone: clones of one image share a name, and container bridges share an address. A process
+    may announce only some of its host's addresses.
+    """
+    distinct = {(name, frozenset(addresses)) for name, addresses in senders}
+    partial = {(name, some) for name, some in distinct for other, more in distinct if name == other and some < more}
+    return len(distinct - partial)
 
 
 def check_network(network: HostNetwork) -> Iterator[Finding]:
@@ -109,7 +120,7 @@ def _check_multicast(network: HostNetwork) -> Iterator[Finding]:
             f"no action needed in a cloud or a container: {STORE_FALLBACK}",
         )
     elif working:
-        text = "" if loopback_only else "; no other host was discovered (most clouds block multicast)"
+        text = "" if loopback_only else "; no other host was discovered over mDNS (most clouds block multicast)"
         yield fine("multicast", f"works within this host on {_abbreviate(working)}{text}")
     if broken or not (working or loopback_only):
         yield advice(

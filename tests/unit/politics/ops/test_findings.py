@@ -16,7 +16,7 @@ from politics.ops.doctor.findings import (
 )
 from politics.ops.doctor.host import Host, check_host
 from politics.ops.doctor.memcached import ClockTick, MemcachedServer, check_memcached_server, clock_rate_bounds
-from politics.ops.doctor.network import HostNetwork, check_network
+from politics.ops.doctor.network import HostNetwork, check_network, count_hosts
 from politics.ops.doctor.probe import measure_store
 from politics.ops.doctor.servers import StoreServer, check_generic_store
 
@@ -258,3 +258,12 @@ def test_missing_kubernetes_notifications_suggest_the_watch_permission() -> None
 @pytest.mark.parametrize("kind", ["redis", "postgresql", "mysql", "etcd"])
 def test_probe_reports_the_kind_of_store(kind: str) -> None:
     assert measure_store(open_register(f"{kind}://127.0.0.1:1/?timeout=0.2")).kind == kind
+
+
+@pytest.mark.parametrize(
+    ("addresses", "hosts"),
+    [(["192.0.2.1", "192.0.2.99"], 1), (["192.0.2.1"], 1), (["192.0.2.2"], 2), (["192.0.2.2", "192.0.2.99"], 2)],
+    ids=["same host", "one of its interfaces", "clone", "clone with the same bridge"],
+)
+def test_hosts_with_one_name_are_told_apart_by_their_addresses(addresses: list[str], hosts: int) -> None:
+    assert count_hosts([("web", ["192.0.2.1", "192.0.2.99"]), ("web", addresses)]) == hosts
