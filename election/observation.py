@@ -15,6 +15,8 @@ class Observation:
         store_down: whether the last poll failed, so that `record` may be out of date.
         record_error: why the last poll found the cell unreadable, or empty.
         stuck: whether a job is still running although its term has ended. Until it returns, the process cannot lead.
+        lease_until: when the process's own term ends unless it is extended, on its clock. It is not in the future if
+            the term has ended, and 0 without a term.
     """
 
     record: Record | None
@@ -22,3 +24,4 @@ class Observation:
     store_down: bool = False
     record_error: str = ""
     stuck: bool = False
+    lease_until: float = 0.0

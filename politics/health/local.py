@@ -16,6 +16,8 @@ class Report:
     problems: tuple[Problem, ...]
     member_of: str
     """The name of its worker or scheduler, which may have several leases."""
+    lease_until: float | None = None
+    """As in `Observation`, or None if it is unknown."""
 
 
 def local_report(worker: Daemon, lease: str) -> Report | None:
@@ -34,4 +36,4 @@ def local_report(worker: Daemon, lease: str) -> Report | None:
         record_error=seen.record_error,
         stuck=seen.stuck,
     )
-    return Report(status, verdict(status, now, evidence), run.group)
+    return Report(status, verdict(status, now, evidence), run.group, seen.lease_until)

@@ -1,5 +1,6 @@
-"""`Metrics`: the metrics of one group. Its events give the activity, and the worker's verdict gives the health."""
+"""`Metrics`: the metrics of one group. Its events give the activity, and the worker's report gives the state."""
 
+import math
 import threading
 import time
 import warnings
@@ -30,6 +31,7 @@ STORE_RESPONDED = {
     EventKind.RENEWAL_FAILED: False,
 }
 """The events that show whether the last request to the store succeeded."""
+NO_KNOWN_LEADER = frozenset({EventKind.ENDED, EventKind.LEADERLESS, EventKind.STORE_SILENT})
 
 
 class MetricFamilies:
@@ -56,7 +58,9 @@ class Metrics:
         families: shared by all groups that are served on one port. By default the group gets its own.
         now: the monotonic clock, in seconds (for tests).
         wall: the wall clock, as Unix time (for tests).
-        report: returns the worker's verdict. Without it there are no health gauges, which most alerts need.
+        report: returns the worker's verdict and the deadline of its term. Without it there are no health gauges, which
+            most alerts need, and the deadline comes from the events. That is too early for a leader that writes often,
+            because every write extends the lease but only a renewal has an event.
     """
 
     def __init__(
@@ -79,7 +83,8 @@ class Metrics:
         self._wall = wall
         self._report = report
         self._lock = threading.Lock()  # guards the counts
-        self._lease_until = 0.0
+        self._last_event_until = 0.0
+        self._unrenewed_until = math.inf  # the deadline that the last failed renewal should have extended
         self._leaderless_since: float | None = self._now()
         self._slot_started_at: float | None = None
         self._store_responded = self._store_down = self._overdue = False
@@ -95,13 +100,16 @@ class Metrics:
 
     @property
     def leads(self) -> bool:
-        """Whether this process holds a valid lease, according to the latest event."""
-        return self._now() < self._lease_until
+        """Whether this process holds a valid lease."""
+        return self._lease_until(self._report()) > self._now()
 
     @property
     def store_reachable(self) -> bool:
-        """Whether the store has responded, and has not failed since, according to the events."""
-        return self._store_responded and not self._store_down
+        """Whether the store has responded, and has not failed since."""
+        if self._store_down:
+            return False
+        # After a failed renewal, a leader that writes often recovers without ever renewing again.
+        return self._store_responded or self._lease_until(self._report()) > self._unrenewed_until
 
     @property
     def stuck(self) -> bool:
@@ -114,7 +122,10 @@ class Metrics:
     def gauges(self) -> Iterator[Sample]:
         """Yield the current samples of the gauges."""
         group = {"group": self.group}
-        if report := self._report():
+        report = self._report()
+        lease_until = self._lease_until(report)
+        remaining = max(0.0, lease_until - self._now())
+        if report:
             yield Sample("politics_group_info", {**group, "member_of": report.member_of}, 1)
             yield Sample("politics_status", group, worst_level(report.problems).value)
             yield Sample("politics_consecutive_failures", group, report.status.failures.count)
@@ -123,9 +134,9 @@ class Metrics:
                 yield Sample("politics_problem", {**group, "reason": problem.reason.value}, 1)
         if self.store_identity and self.store_reachable:  # a store may come back with another identity
             yield Sample("politics_store_info", {**group, "store": self.store_identity}, 1)
-        yield Sample("politics_is_leader", group, int(self.leads))
-        yield Sample("politics_lease_remaining_seconds", group, max(0.0, self._lease_until - self._now()))
-        yield Sample("politics_leaderless_seconds", group, self._leaderless())
+        yield Sample("politics_is_leader", group, int(remaining > 0))
+        yield Sample("politics_lease_remaining_seconds", group, remaining)
+        yield Sample("politics_leaderless_seconds", group, self._leaderless(lease_until))
         yield Sample("politics_fence", group, self._fence)
         yield Sample("politics_slot_running_seconds", group, self._running())
         yield Sample("politics_slot_overdue", group, int(self._overdue))
@@ -148,10 +159,16 @@ class Metrics:
         for result, count in self._buckets.items():
             yield Sample("politics_buckets_total", {**group, "result": result}, count)
 
-    def _leaderless(self) -> float:
+    def _lease_until(self, report: Report | None) -> float:
+        """Return when this process's term ends or has ended, or 0 if it has none."""
+        if report is None or report.lease_until is None:
+            return self._last_event_until
+        return report.lease_until
+
+    def _leaderless(self, lease_until: float) -> float:
+        if lease_until:  # our lease may have expired, although no event has reported it yet
+            return max(0.0, self._now() - lease_until)
         since = self._leaderless_since
-        if since is None and self._lease_until and not self.leads:
-            since = self._lease_until  # our lease has expired, but no event has reported it yet
         return 0.0 if since is None else self._now() - since
 
     def _running(self) -> float:
@@ -162,9 +179,12 @@ class Metrics:
 
     def see(self, event: Event) -> None:
         """Update the metrics from one event."""
+        lease_until = 0.0
+        if event.kind in NO_KNOWN_LEADER or event.kind is EventKind.RENEWAL_FAILED:
+            lease_until = self._lease_until(self._report())
         with self._lock:
             self._see_store(event)
-            self._see_lease(event)
+            self._see_lease(event, lease_until)
             self._see_work(event)
 
     def _see_store(self, event: Event) -> None:
@@ -172,7 +192,7 @@ class Metrics:
             self._store_down = event.kind is EventKind.STORE_SILENT
         self._store_responded = STORE_RESPONDED.get(event.kind, self._store_responded)
 
-    def _see_lease(self, event: Event) -> None:
+    def _see_lease(self, event: Event, lease_until: float) -> None:
         match event.kind:
             case EventKind.ELECTED:
                 self._set_leader(until=event.until or 0.0)
@@ -183,17 +203,18 @@ class Metrics:
                 self._latency.observe(event.seconds or 0.0)
             case EventKind.RENEWAL_FAILED:
                 self._renewals_failed += 1
+                self._unrenewed_until = lease_until
             case EventKind.LED:
                 self._set_leader(until=0.0)
-            case EventKind.ENDED | EventKind.LEADERLESS | EventKind.STORE_SILENT:
-                self._leaderless_since = self._now() - self._leaderless()
-                self._lease_until = 0.0
+            case kind if kind in NO_KNOWN_LEADER:
+                self._leaderless_since = self._now() - self._leaderless(lease_until)
+                self._last_event_until = 0.0
         if event.fence is not None and event.bucket is None:  # buckets have separate fencing tokens
             self._fence = event.fence
 
     def _set_leader(self, *, until: float) -> None:
         """Note that the group has a leader. `until` is the end of our own lease, or 0 if another process leads."""
-        self._lease_until = until
+        self._last_event_until = until
         self._leaderless_since = None
 
     def _see_work(self, event: Event) -> None:
