@@ -6,6 +6,7 @@ from collections.abc import Callable
 import typer
 
 from election.durations import parse_duration, to_seconds
+from politics.ops.command.leases import MAX_PERIOD_SECONDS
 
 DURATION = "DURATION"
 """The metavar of a duration option."""
@@ -28,3 +29,7 @@ def duration(
         )
 
     return parse
+
+
+parse_period = duration(0.001, MAX_PERIOD_SECONDS)
+"""Parses a duration, which must be shorter than the lifetime of a lock's record."""

@@ -20,12 +20,11 @@ from election.record import Record, shorten_name
 from election.register import Register
 from election.rules import View
 from politics.cli.common import ServersOption, StoreOption, fail, open_store, pause, print_error
-from politics.cli.durations import DURATION, duration
+from politics.cli.durations import DURATION, duration, parse_period
 from politics.cli.leased_command import notifying_systemd, require_watchdog, run_while, signals_to_handle
 from politics.cli.options import CommandArgument, TtlOption
 from politics.ops.command.history import CommandRecorder
 from politics.ops.command.leases import (
-    MAX_PERIOD_SECONDS,
     ON_TIME_KEY,
     PERIOD_SLACK,
     held_since,
@@ -51,9 +50,6 @@ class LockHeld(Exception):
 class Skipped(Exception):
     """A successful run already started within the `--once-per` period."""
 
-
-parse_period = duration(0.001, MAX_PERIOD_SECONDS)
-"""Parses a duration, which must be shorter than the lifetime of a lock's record."""
 
 WaitOption = Annotated[
     float | None,

@@ -3,11 +3,11 @@
 from typing import Any
 
 from election.record import Takeover
+from politics.health.divided_work import ItemCounts, Ownership
 from politics.health.status import JobKind, LeaseStatus
-from politics.ops.overview.row import ItemCounts, Row
+from politics.ops.overview.row import Row
 from politics.ops.overview.wording import iso_tick, iso_time
 from politics.peers.peer import Peer
-from politics.sharding.ownership import Ownership
 
 Json = dict[str, Any]
 

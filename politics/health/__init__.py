@@ -2,4 +2,5 @@
 
 `politics status`, its `--check`, the dashboard, `Group.status` and the workers' metrics only render these two.
 `recent_run` and `readiness` answer two narrower questions, for `--ran-within` and `/readyz`.
+`divided_work` is what the add-ons report about shards, buckets and feeds.
 """

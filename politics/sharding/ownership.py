@@ -1,34 +1,29 @@
 """Reads shard ownership from the store, for the CLI and the dashboard. Pure."""
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Sequence
 
-from election.errors import BadPolicy, BadRecord
 from election.record import Record, State
-from politics.sharding.balance import format_ranges, read_owner, shard_lease_name
-
-RecordReader = Callable[[str], Record | None]
-"""Returns a lease's record, like `election.read_record`."""
-
-SHARD_COUNT_PROBES = 3
-"""How many records to try for the shard count, since the store may have lost the first."""
-
-
-class ShardOwner(NamedTuple):
-    """A process, its weight, and the shards that it owns as ranges such as `0-3, 7`."""
-
-    host: str
-    pid: int
-    weight: float
-    shard_count: int
-    shards: str
+from politics.health.divided_work import (
+    SHARD_COUNT_PROBES,
+    Ownership,
+    RecordReader,
+    ShardOwner,
+    Shards,
+    format_ranges,
+    read_or_none,
+)
+from politics.sharding.balance import read_owner, shard_lease_name
 
 
-class Ownership(NamedTuple):
-    """Who owns a group's shards. `free` lists the others as ranges."""
+def read_shards(read_record: RecordReader, group: str, now: float) -> Shards:
+    """Return the shards of a sharded group. `now` is wall-clock time in seconds.
 
-    free: str
-    owners: tuple[ShardOwner, ...]
+    Raises:
+        StoreUnavailable: the store is unreachable.
+    """
+    records = read_shard_records(read_record, group)
+    by_name = {shard_lease_name(group, shard): record for shard, record in enumerate(records)}
+    return Shards(by_name, describe_ownership(records, now))
 
 
 def count_shards(read_record: RecordReader, group: str) -> int:
@@ -41,7 +36,7 @@ def count_shards(read_record: RecordReader, group: str) -> int:
         (
             count
             for shard in range(SHARD_COUNT_PROBES)
-            if (count := _shard_count(_read_or_none(read_record, shard_lease_name(group, shard))))
+            if (count := _shard_count(read_or_none(read_record, shard_lease_name(group, shard))))
         ),
         0,
     )
@@ -54,7 +49,7 @@ def read_shard_records(read_record: RecordReader, group: str) -> list[Record | N
         StoreUnavailable: the store is unreachable.
     """
     return [
-        _read_or_none(read_record, shard_lease_name(group, shard)) for shard in range(count_shards(read_record, group))
+        read_or_none(read_record, shard_lease_name(group, shard)) for shard in range(count_shards(read_record, group))
     ]
 
 
@@ -74,29 +69,6 @@ def _describe_owner(held: list[tuple[int, Record]]) -> ShardOwner:
     _, record = held[0]
     shards = format_ranges(shard for shard, _ in held)
     return ShardOwner(record.host, record.pid, read_owner(record).weight, len(held), shards)
-
-
-def groups_of(read_record: RecordReader, names: Iterable[str]) -> set[str]:
-    """Return the groups that own these leases, collapsing the leases of shards into their group.
-
-    Raises:
-        StoreUnavailable: the store is unreachable.
-    """
-    known = dict[str, bool]()
-    found = set[str]()
-    for name in names:
-        group, _, shard = name.rpartition("/")
-        if shard.isdecimal() and group and group not in known:
-            known[group] = bool(count_shards(read_record, group))
-        found.add(group if shard.isdecimal() and known.get(group) else name)
-    return found
-
-
-def _read_or_none(read_record: RecordReader, name: str) -> Record | None:
-    try:
-        return read_record(name)
-    except (BadRecord, BadPolicy):  # a store may also list keys that are not valid group names
-        return None
 
 
 def _shard_count(record: Record | None) -> int:

@@ -16,8 +16,7 @@ from election import ElectionError, Register, StoreUnavailable
 from election.cell import write_orders
 from election.clock import wall_ms
 from election.record import RETIRED, Record, State
-from politics.sharing.agenda import COORDINATOR_KEY
-from politics.sharing.feeds.failure_store import is_failure_record
+from politics.ops.overview.add_ons import has_items, is_failure_record
 from politics.worker.agenda import CANCEL, PAUSED, RESUMED, TRIGGER
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.cron.ticks import RUNNING, read_note
@@ -159,7 +158,7 @@ def send_cancel(register: Register, group: str) -> Record:
     seen = list[Record]()
 
     def commands(record: Record) -> Commands:
-        if COORDINATOR_KEY in record.note:
+        if has_items(record):
             raise CommandRejected(f"{group!r} divides each run among its workers, so it cannot be canceled. Pause it")
         seen.append(record)
         run = unfinished_run(record)

@@ -5,10 +5,9 @@ from typing import Any
 
 from election import Register, StoreUnavailable
 from election.clock import SystemClock
+from politics.ops.overview.add_ons import is_failure_record, is_sharded
 from politics.ops.overview.row import is_old_lock
 from politics.ops.overview.snapshot import PollCache
-from politics.sharding import ownership
-from politics.sharing.feeds.failure_store import is_failure_record
 
 BACKOFF_FACTOR = 2.0
 """After listing a large store, wait this many times as long as the listing took before listing it again. Visible groups
@@ -74,7 +73,7 @@ class Listing:
         if is_large:
             old_locks = {name for name, data in records.items() if is_old_lock(data, snapshot.now)}
             self.hide(old_locks - discovered, snapshot)
-        self._groups = ownership.groups_of(snapshot.look, records.keys() - self.hidden)
+        self._groups = groups_of(snapshot, records.keys() - self.hidden)
         if is_large:
             self._expires_at = clock.now() + BACKOFF_FACTOR * (clock.now() - started)
         return True
@@ -85,6 +84,26 @@ class Listing:
         candidates = [name for name in before if name in names]
         versions = zip(candidates, self._register.versions(candidates), strict=True)
         self._hidden_versions = {name: version for name, version in versions if version == before[name]}
+
+
+def groups_of(snapshot: PollCache, names: Iterable[str]) -> set[str]:
+    """Return the groups that own these leases, collapsing the leases of shards into their group.
+
+    Raises:
+        StoreUnavailable: the store is unreachable.
+    """
+    sharded = dict[str, bool]()
+    found = set[str]()
+    for name in names:
+        group, _, shard = name.rpartition("/")
+        may_be_shard = bool(group) and shard.isdecimal()
+        if may_be_shard and group not in sharded:
+            sharded[group] = is_sharded(snapshot.look, group)
+        if may_be_shard and sharded[group]:
+            found.add(group)
+        else:
+            found.add(name)
+    return found
 
 
 def _read_existing(snapshot: PollCache, names: Set[str]) -> dict[str, bytes]:

@@ -8,10 +8,10 @@ from election.clock import SystemClock
 from election.errors import BadRecord
 from election.record import check_name, is_retired
 from politics.health.status import JobKind
+from politics.ops.overview.add_ons import is_sharded
 from politics.ops.overview.processes import LiveProcesses
 from politics.ops.overview.row import Row
 from politics.ops.overview.snapshot import PollCache
-from politics.sharding.ownership import read_shard_records
 from politics.worker.cron.job_list import read_job_list
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
 
@@ -74,7 +74,7 @@ class NamedGroups:
 
 def _is_group(name: str, snapshot: PollCache, live: LiveProcesses) -> bool:
     """Return whether a name without a record has members or shards."""
-    return name in live.members or bool(read_shard_records(snapshot.look, name))
+    return name in live.members or is_sharded(snapshot.look, name)
 
 
 def _is_retired(snapshot: PollCache, job: str) -> bool:

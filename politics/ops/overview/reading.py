@@ -6,17 +6,14 @@ from dataclasses import replace
 
 from election import StoreUnavailable
 from election.errors import BadPolicy, BadRecord
-from election.record import Record
+from election.record import Record, State
+from politics.health.divided_work import RecordReader
 from politics.health.status import LeaseState, LeaseStatus, read_status
-from politics.ops.overview.row import ItemCounts, Row
+from politics.ops.overview.add_ons import read_items, read_shards
+from politics.ops.overview.row import Row
 from politics.ops.overview.snapshot import PollCache
 from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer, distinct_stores
-from politics.sharding import ownership
-from politics.sharding.balance import shard_lease_name
-from politics.sharing.connections import query_coordinator
-from politics.sharing.feeds.position import POSITION_KEY
-from politics.sharing.feeds.state import FeedState
 
 COORDINATOR_TIMEOUT_SECONDS = 1.0
 """How long to wait for a leader to report its bucket assignments."""
@@ -72,26 +69,39 @@ class RowReader:
 
 
 def _with_members(row: Row, members: Sequence[Peer], snapshot: PollCache) -> Row:
-    """Add the members. Their announcements may be out of date, so the record decides which of them leads."""
-    identity = snapshot.identity(members[0].group)
+    """Add the members, and whether they all use another store."""
+    our_store = snapshot.identity(members[0].group)
+    their_stores = distinct_stores(members)
+    elsewhere = bool(their_stores) and our_store not in their_stores
+
     has_had_leader = row.lease.state in (LeaseState.LED, LeaseState.SILENT, LeaseState.OPEN)
-    record = snapshot.look(row.group) if has_had_leader else None
-    holder = record.holder if record and row.lease.holder else None
+    if not has_had_leader:
+        return replace(row, members=tuple(members), elsewhere=elsewhere)
 
-    def corrected(peer: Peer) -> Peer:
-        if peer.id == holder:
-            return replace(peer, fence=row.lease.fence)  # presence entries in the store omit this
-        has_handed_over = record and peer.store == identity and (peer.fence or 0) <= record.fence
-        return replace(peer, fence=None) if has_handed_over else peer
+    record = snapshot.look(row.group)
+    assert record is not None  # the row was built from it
+    if any(_is_holder(peer, record) for peer in members):
+        elsewhere = False  # the store has restarted, and the members still announce its old identity
+    corrected = tuple(_with_recorded_fence(peer, record, our_store) for peer in members)
+    return replace(row, members=corrected, elsewhere=elsewhere)
 
-    stores = distinct_stores(members)
-    leader_is_here = any(peer.id == holder for peer in members)  # a restarted store has a new identity
-    elsewhere = bool(stores) and identity not in stores and not leader_is_here
-    return replace(row, members=tuple(map(corrected, members)), elsewhere=elsewhere)
+
+def _is_holder(peer: Peer, record: Record) -> bool:
+    return record.state is State.HELD and peer.id == record.holder
+
+
+def _with_recorded_fence(peer: Peer, record: Record, our_store: str) -> Peer:
+    """An announcement may be out of date, so the record decides whether a member leads."""
+    if _is_holder(peer, record):
+        return replace(peer, fence=record.fence)  # presence entries in the store omit this
+    announces_later_term = peer.fence is not None and peer.fence > record.fence
+    if peer.store != our_store or announces_later_term:
+        return peer
+    return replace(peer, fence=None)
 
 
 def read_row(
-    look: ownership.RecordReader, group: str, where: str, now: float, timeout: float = COORDINATOR_TIMEOUT_SECONDS
+    look: RecordReader, group: str, where: str, now: float, timeout: float = COORDINATOR_TIMEOUT_SECONDS
 ) -> Row:
     """Return the row for one group, without its processes.
 
@@ -111,25 +121,14 @@ def read_row(
         return Row(LeaseStatus(group, now), now, where, record_error=str(exc))
     lease = _status(group, record, now)
     if record is None:
-        records = ownership.read_shard_records(look, group)
-        shards = tuple(_status(shard_lease_name(group, number), each, now) for number, each in enumerate(records))
-        owners = ownership.describe_ownership(records, now) if records else None
-        return Row(lease, now, where, shards=shards, ownership=owners)
-    feed = FeedState.of(record)
-    items = _read_items(record, feed, timeout if lease.leader else 0.0)
-    feed_error = feed.complete if isinstance(feed.complete, str) else ""
-    return Row(lease, now, where, items=items, feed_error=feed_error, scheduler=lease.scheduler)
+        shards = read_shards(look, group, now)
+        if shards is None:
+            return Row(lease, now, where)
+        leases = tuple(_status(name, each, now) for name, each in shards.records.items())
+        return Row(lease, now, where, shards=leases, ownership=shards.ownership)
+    items = read_items(record, timeout if lease.leader else 0.0)
+    return Row(lease, now, where, items=items.counts, feed_error=items.feed_error, scheduler=lease.scheduler)
 
 
 def _status(name: str, record: Record | None, now: float) -> LeaseStatus:
     return read_status(name, record, record.at_ms / 1000 if record else now, now)
-
-
-def _read_items(record: Record, feed: FeedState, timeout: float) -> ItemCounts | None:
-    is_feed = POSITION_KEY in record.note
-    if feed.complete is True:
-        return ItemCounts(feed.progress.mark, feed.progress.mark, {}, is_feed, feed.dead_letters)
-    found = query_coordinator(record.note, timeout)
-    if found is None:
-        return None
-    return ItemCounts(found["items"], found["done"], found["hands"], is_feed, feed.dead_letters)

@@ -1,16 +1,15 @@
 """`Row`: what one poll has found out about a group, and how important it is to show. Pure."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
 from election.record import Record, State
+from politics.health.divided_work import ItemCounts, Ownership, format_ranges
 from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.health.verdict import Evidence, Problem, Reason, is_unused, verdict, worst_first
 from politics.peers.peer import Peer, distinct_stores, obstacles_of
-from politics.sharding.balance import format_ranges
-from politics.sharding.ownership import Ownership
 from politics.worker.history.runs import RunRecord
 
 DAY, WEEK = 86400.0, 7 * 86400.0
@@ -18,23 +17,6 @@ DAY, WEEK = 86400.0, 7 * 86400.0
 that it is still there after a weekend."""
 NO_LEADER = frozenset({Reason.STOPPED, Reason.LEADERLESS, Reason.NEWBORN})
 """The reasons which say that a lease needs a leader and has none."""
-
-
-@dataclass(frozen=True, slots=True)
-class ItemCounts:
-    """The progress of a leader that distributes buckets, or the items of a feed.
-
-    Attributes:
-        total: None if the leader did not respond, or the feed has not ended.
-        hands: the items that each `host:pid` is working on.
-        dead_letters: how many of a feed's items have failed permanently.
-    """
-
-    total: int | None
-    done: int
-    hands: Mapping[str, Sequence[int]]
-    is_feed: bool = False
-    dead_letters: int = 0
 
 
 @dataclass(frozen=True)

@@ -2,10 +2,11 @@
 
 from collections.abc import Iterator, Sequence
 
+from politics.health.divided_work import ItemCounts
 from politics.health.status import LeaseState
 from politics.health.verdict import OBSTACLE_TEXTS, Reason
 from politics.ops.overview.remedies import repair_command
-from politics.ops.overview.row import ItemCounts, Row
+from politics.ops.overview.row import Row
 from politics.ops.overview.wording import iso_tick, iso_time
 from politics.peers.peer import Peer, normalize_hostname
 from politics.worker.history.runs import CRASH_ERROR, DONE, SKIPPED

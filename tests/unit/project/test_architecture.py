@@ -67,8 +67,8 @@ LAYERS = {
         "worker": "_compat settings peers runtime",
         "scheduling": f"name_clash {CORE}",
         "leading": CORE,
-        "sharding": CORE,
-        "sharing": f"{CORE} leading",
+        "sharding": f"health {CORE}",
+        "sharing": f"health {CORE} leading",
         "jobs": CORE,
         "integrations": f"{CORE} leading",
         "monitoring": f"health metrics {CORE} scheduling sharding",
@@ -212,6 +212,21 @@ def test_components_import_only_lower_layers():
 def test_core_may_import_no_add_on():
     for name in CORE.split():
         assert set(LAYERS["politics"][name].split()) <= {"name_clash", *CORE.split()}
+
+
+def test_status_reaches_add_ons_only_through_its_table_of_readers():
+    table = Path("politics/ops/overview/add_ons.py")
+    add_ons = {*ADD_ONS.split(), "metrics", "monitoring"}
+    reached = [Path("politics/cli/status.py"), *(module for module in MODULES if module.parent == table.parent)]
+    violations = []
+    for module in reached:
+        for other in project_imports(module):
+            if other.parts[0] == "politics" and component(other) in add_ons:
+                if module != table:
+                    violations.append(f"{module} imports {other}")
+            elif other not in reached:
+                reached.append(other)
+    assert violations == []
 
 
 @pytest.mark.parametrize("package", CROSS_PACKAGE)
