@@ -63,7 +63,7 @@ class GroupPoller:
         groups: The groups and schedulers to show; empty for all known groups.
         discovered: Returns the discovered peers, or is `no_discovery`.
         few: If `groups` is empty and more groups than this are known, unused leases are omitted.
-        strict: A named lock or feed needs a leader too, like any other named group. Unknown names cause a scan.
+        strict: A named lock or feed needs a leader too, like any other named group. Other names are prefixes.
         asks_leaders: Query the leaders that distribute buckets or items for their progress.
     """
 
@@ -99,6 +99,11 @@ class GroupPoller:
     def responded_at(self) -> float:
         """When the store last responded, on `SystemClock`. This advances during a long poll."""
         return self._snapshot.responded_at
+
+    @property
+    def coverage(self) -> str:
+        """What the rows cover, if groups under one of the names may be missing; otherwise empty."""
+        return " ".join(dict.fromkeys(self._named.coverage))
 
     def poll(self) -> list[Row]:
         """Return a row for each named group, or for every relevant group if none was named."""

@@ -1,7 +1,7 @@
 """Selects the groups to read when the user has named groups or schedulers."""
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
 from election import Register, StoreUnavailable
 from election.clock import SystemClock
@@ -9,6 +9,7 @@ from election.errors import BadRecord
 from election.record import check_name, is_retired
 from politics.health.status import JobKind
 from politics.ops.overview.add_ons import is_sharded
+from politics.ops.overview.prefixes import names_under, recorded_groups
 from politics.ops.overview.processes import LiveProcesses
 from politics.ops.overview.row import Row
 from politics.ops.overview.snapshot import PollCache
@@ -27,8 +28,8 @@ class NamedGroups:
     Args:
         register: The store.
         names: The groups and schedulers.
-        strict: A named lock or feed needs a leader too, like any other named group. A name that is not found
-            otherwise is tried as a prefix of scheduled workers, which does take a scan of the store.
+        strict: A named lock or feed needs a leader too, like any other named group. A name that is not a group is
+            also a prefix. Unless it is a scheduler's, finding the groups under it does take a scan of the store.
     """
 
     def __init__(self, register: Register, names: Sequence[str], *, strict: bool) -> None:
@@ -37,44 +38,91 @@ class NamedGroups:
         self._strict = strict
         self._jobs: dict[str, list[str]] = {}
         self._jobs_read_at: dict[str, float] = {}
-        self._scanned: set[str] = set()
+        self._under: dict[str, set[str]] = {}  # by prefix, without the jobs of a scheduler of that name
+        self.coverage: list[str] = []
+        """For each name with groups under it that may have been left out, a sentence that says what is covered."""
 
     def choose(self, snapshot: PollCache, live: LiveProcesses) -> list[str]:
-        """Return the names, with each scheduler replaced by its jobs."""
+        """Return the names, with each scheduler replaced by its jobs, and each prefix by its groups."""
         snapshot.fetch(self.names)
-        without_record = [name for name in self.names if name in snapshot.cells and not snapshot.cells[name]]
         with contextlib.suppress(StoreUnavailable):  # the rows report it
-            for name in without_record:
-                if name not in self._jobs or clock.now() - self._jobs_read_at[name] >= LIST_JOBS_SECONDS:
+            for name in self.names:
+                if _has_no_record(snapshot, name) and self._is_job_list_due(name):
                     self._read_jobs(name, snapshot, live)
-        return [group for name in self.names for group in self._jobs.get(name) or [name]]
+        for name in self.names:
+            if self._strict and name not in self._under:
+                try:
+                    self._under[name] = self._find_under(name, snapshot, live)
+                except StoreUnavailable:
+                    self.coverage.append(f"The groups under {name}/ could not be listed.")
+        return [group for name in self.names for group in self._groups_of(name)]
 
     def is_required(self, row: Row) -> bool:
         """Return whether a group needs a leader because it was named, even if it looks unused."""
-        if row.group not in self.names:
-            # Its scheduler was named. If that is alive, an idle job may have been removed from it.
-            return row.stopped or row.lease.kind is JobKind.UNKNOWN
-        may_be_free = row.lease.kind is JobKind.LOCK or (row.items is not None and row.items.is_feed)
-        return self._strict or not may_be_free
+        is_feed = row.items is not None and row.items.is_feed
+        if row.group in self.names:
+            may_be_free = row.lease.kind is JobKind.LOCK or is_feed
+            return self._strict or not may_be_free
+        is_under_prefix = any(row.group in groups for groups in self._under.values())
+        if is_under_prefix and not row.scheduler:
+            return not is_feed  # a finished feed has no leader
+        # It is a scheduler's job. If the scheduler is alive, an idle job may have been removed from it.
+        return row.stopped or row.lease.kind is JobKind.UNKNOWN
+
+    def _groups_of(self, name: str) -> list[str]:
+        return sorted({*self._jobs.get(name, ()), *self._under.get(name, ())}) or [name]
+
+    def _is_job_list_due(self, name: str) -> bool:
+        return name not in self._jobs or clock.now() - self._jobs_read_at[name] >= LIST_JOBS_SECONDS
 
     def _read_jobs(self, name: str, snapshot: PollCache, live: LiveProcesses) -> None:
         if listed := read_job_list(self._register, name):
-            snapshot.fetch(listed)
-            self._jobs[name] = sorted(job for job in listed if not _is_retired(snapshot, job))
+            self._jobs[name] = _without_retired(snapshot, listed)
         elif live.is_scheduler(name):
             # A 0.4.0 scheduler announces itself but writes no list, so only a scan finds its jobs.
             self._jobs[name] = scheduler_jobs(self._register, name)
-        elif self._strict and name not in self._scanned and not _is_group(name, snapshot, live):
-            # Scheduled workers named `NAME/…` have no list either.
-            if jobs := scheduler_jobs(self._register, name):
-                self._jobs[name] = jobs
-            self._scanned.add(name)
         self._jobs_read_at[name] = clock.now()
+
+    def _find_under(self, name: str, snapshot: PollCache, live: LiveProcesses) -> set[str]:
+        """Return the groups to check for `name` as a prefix, and add to `coverage` if there may be more."""
+        running = self._running_under(name, snapshot, live)
+        if jobs := self._jobs.get(name):
+            # No scan: the check of a scheduler must finish in time, however many locks the store holds.
+            self.coverage.append(f"Covered: the jobs of {name}, and announced live workers under {name}/.")
+            return running.difference(jobs)
+        if not _has_no_record(snapshot, name) or _is_group(name, snapshot, live):
+            if running.difference(self.names):
+                self.coverage.append(f"Covered: the group {name} itself. Name the groups under {name}/ too.")
+            return set()
+        leases = self._register.names()
+        if leases is None:
+            self.coverage.append(f"Covered: announced live workers under {name}/. This store cannot list the others.")
+            return running
+        return running | recorded_groups(snapshot, names_under(name, leases))
+
+    def _running_under(self, prefix: str, snapshot: PollCache, live: LiveProcesses) -> set[str]:
+        """Return the groups under a prefix that have a discovered process, except those of another deployment."""
+        discovered = names_under(prefix, live.members)
+        groups = {group for group in discovered if live.may_use_this_store(group)}
+        groups |= recorded_groups(snapshot, discovered - groups)  # ours, but their members have the wrong store
+        for scheduler in names_under(prefix, live.schedulers):
+            groups.update(_without_retired(snapshot, read_job_list(self._register, scheduler)))
+        return groups
+
+
+def _has_no_record(snapshot: PollCache, name: str) -> bool:
+    """Return whether the store has responded, and has no record of this name."""
+    return name in snapshot.cells and not snapshot.cells[name]
 
 
 def _is_group(name: str, snapshot: PollCache, live: LiveProcesses) -> bool:
     """Return whether a name without a record has members or shards."""
     return name in live.members or is_sharded(snapshot.look, name)
+
+
+def _without_retired(snapshot: PollCache, jobs: Set[str]) -> list[str]:
+    snapshot.fetch(jobs)
+    return sorted(job for job in jobs if not _is_retired(snapshot, job))
 
 
 def _is_retired(snapshot: PollCache, job: str) -> bool:

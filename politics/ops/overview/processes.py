@@ -45,6 +45,11 @@ class LiveProcesses:
         """
         return name in self.all_schedulers_here()
 
+    def may_use_this_store(self, group: str) -> bool:
+        """Return whether one of a group's `members` uses our store, or none has reached a store yet."""
+        members = self.members[group]
+        return not distinct_stores(members) or self._use_this_store(members)
+
     def discovered_schedulers_here(self) -> dict[str, list[Peer]]:
         """Return those of the `schedulers` that use our store."""
         return {name: peers for name, peers in self.schedulers.items() if self._use_this_store(peers)}

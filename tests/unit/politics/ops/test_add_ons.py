@@ -42,7 +42,7 @@ class Buckets(StaticQueueWorker):
     buckets = 2
 
     def perform(self, bucket, term):
-        pass
+        term.lost.wait()
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,37 @@
+"""Finds the groups under a prefix, for `politics status --check PREFIX`. `reports/daily` is under `reports`."""
+
+from collections.abc import Iterable
+
+from election.errors import BadPolicy, BadRecord
+from politics.health.status import JobKind, read_status
+from politics.ops.overview.add_ons import is_failure_record
+from politics.ops.overview.listing import groups_of
+from politics.ops.overview.snapshot import PollCache
+
+
+def names_under(prefix: str, names: Iterable[str]) -> set[str]:
+    """Return those of the names that are under the prefix, at any depth."""
+    return {name for name in names if name.startswith(f"{prefix}/")}
+
+
+def recorded_groups(snapshot: PollCache, leases: Iterable[str]) -> set[str]:
+    """Return the groups of these leases, without locks and without the groups that `politics forget` has retired.
+
+    Raises:
+        StoreUnavailable: the store is unreachable.
+    """
+    names = [name for name in leases if not is_failure_record(name)]
+    snapshot.fetch(names)
+    return groups_of(snapshot, (name for name in names if _has_job(snapshot, name)))
+
+
+def _has_job(snapshot: PollCache, name: str) -> bool:
+    try:
+        record = snapshot.look(name)
+    except BadPolicy:  # the store may list keys that are not valid group names
+        return False
+    except BadRecord:  # its row reports that
+        return True
+    lease = read_status(name, record, snapshot.now, snapshot.now)
+    may_be_lock = lease.kind in (JobKind.LOCK, JobKind.UNKNOWN)
+    return not may_be_lock and not lease.retired

@@ -1,0 +1,121 @@
+"""The check of a prefix covers every group under it, or says what it covers."""
+
+from dataclasses import replace
+
+import pytest
+
+from election import Lock, look
+from politics import Peer, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
+from politics.leading.while_leading import WhileLeading
+from politics.ops.overview.control import retire
+from politics.ops.overview.groups import GroupPoller
+from politics.ops.overview.health_check import Status, check_problems
+
+GROUP = "reports/eu/daily"
+
+
+def fail():
+    raise OSError("disk full")
+
+
+class FailingShards(ShardWorker):
+    def perform(self, shard, term):
+        fail()
+
+
+def started(worker, *job):
+    worker.start(*job)
+    return worker
+
+
+def scheduler(name, job):
+    jobs = Scheduler(name, announce=False)
+    jobs.every(10, name="daily")(job)
+    return started(jobs)
+
+
+KINDS = {
+    "scheduled": lambda: started(TokenWorker(group=GROUP, schedule="*/10 * * * * *"), fail),
+    "interval": lambda: started(TokenWorker(group=GROUP, iteration_length=10), fail),
+    "scheduler": lambda: scheduler("reports/eu", fail),
+    "shards": lambda: started(FailingShards(group=GROUP, shards=2)),
+    "buckets": lambda: started(StaticQueueWorker(group=GROUP, buckets=2, iteration_length=10), lambda b, t: fail()),
+    "continuous": lambda: started(WhileLeading(GROUP, start=fail, stop=lambda: None)),
+}
+
+
+@pytest.fixture
+def register(fake_store):
+    """A store in which `reports/weekly` is healthy."""
+    TokenWorker(group="reports/weekly", iteration_length=600).start(lambda: None)
+    return fake_store.link()
+
+
+@pytest.fixture
+def check(register, fake_clock):
+    def run(name, *peers):
+        fake_clock.advance(60)
+        poller = GroupPoller(register, "", [name], lambda: list(peers), strict=True, asks_leaders=False)
+        rows = poller.poll()
+        return check_problems(rows)[0], [row.group for row in rows], poller.coverage
+
+    return run
+
+
+def member(group, register):
+    return Peer(group, "id", "web1", 7, register.identity())
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_failing_group_of_any_kind_is_critical(kind, check):
+    KINDS[kind]()
+    assert check("reports") == (Status.CRITICAL, [GROUP, "reports/weekly"], "")
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        lambda: started(TokenWorker(group=GROUP, iteration_length=10), lambda: None),
+        lambda: started(WhileLeading(GROUP, start=lambda: None, stop=lambda: None)),
+    ],
+    ids=["interval", "continuous"],
+)
+def test_stopped_group_counts_until_it_is_forgotten(start, check, register):
+    worker = start()
+    assert check("reports")[0] is Status.OK
+    worker.stop()
+    assert check("reports")[0] is Status.CRITICAL
+    retire(register, GROUP, look(register, GROUP).fence)
+    assert check("reports") == (Status.OK, ["reports/weekly"], "")
+
+
+def test_locks_similar_names_and_other_deployments_do_not_count(check, register):
+    TokenWorker(group="reports2/daily", iteration_length=10).start(fail)
+    stranger = replace(member(GROUP, register), store="another")
+    with Lock("reports/free"):
+        pass
+    with Lock("reports/held"):
+        assert check("reports", stranger) == (Status.OK, ["reports/weekly"], "")
+
+
+def test_scheduler_covers_the_live_workers_under_it_without_a_scan(check, register):
+    scheduler("reports", lambda: None)
+    KINDS["interval"]()
+    register.names = lambda: pytest.fail("the store was listed")
+    status, groups, coverage = check("reports", member(GROUP, register))
+    assert (status, groups) == (Status.CRITICAL, ["reports/daily", GROUP])
+    assert "live workers" in coverage
+
+
+def test_name_of_a_group_means_only_that_group_and_says_so(check, register):
+    TokenWorker(group="reports", iteration_length=600).start(lambda: None)
+    status, groups, coverage = check("reports", member("reports/weekly", register))
+    assert (status, groups) == (Status.OK, ["reports"])
+    assert "itself" in coverage
+
+
+def test_store_that_cannot_list_says_so(check, register):
+    register.names = lambda: None
+    status, groups, coverage = check("reports", member("reports/weekly", register))
+    assert (status, groups) == (Status.OK, ["reports/weekly"])
+    assert "cannot list" in coverage
