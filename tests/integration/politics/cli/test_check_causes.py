@@ -11,6 +11,7 @@ from election import open_register
 from election.stores.memory import MemoryRegister
 from politics import Scheduler, TokenWorker
 from politics.cli import check as check_module
+from politics.leading import WhileLeading
 from politics.ops.overview.groups import GroupPoller
 from politics.peers.peer import SchedulerPeer
 from politics.peers.roster import RosterReader
@@ -41,6 +42,21 @@ def test_check_finds_unannounced_workers_by_their_prefix(old_store: str) -> None
         assert check("report")[0] == 2
     finally:
         worker.stop()
+
+
+def test_check_of_a_prefix_includes_a_continuous_leader_and_that_of_a_scheduler_says_what_it_covers() -> None:
+    store = f"memory://{uuid.uuid4().hex}"
+
+    def check(name: str) -> str:
+        return politics("status", "--check", name, "--store", store, **NO_MULTICAST).out
+
+    jobs = Scheduler("reports/eu", store=store, announce=False)
+    jobs.cron(ONCE, name="daily")(lambda: None)
+    with jobs:
+        with WhileLeading("reports/stream", lambda: None, lambda: None, store=store):
+            until(lambda: check("reports").startswith("OK - 2 groups"))
+        assert check("reports").startswith("CRITICAL - reports/stream")
+        assert "Covered" in check("reports/eu")
 
 
 def test_check_does_not_scan_for_a_name_that_it_finds(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,6 @@ import pytest
 
 from election import Lock, look
 from politics import Peer, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
-from politics.leading.while_leading import WhileLeading
 from politics.ops.overview.control import retire
 from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status, check_problems
@@ -40,7 +39,6 @@ KINDS = {
     "scheduler": lambda: scheduler("reports/eu", fail),
     "shards": lambda: started(FailingShards(group=GROUP, shards=2)),
     "buckets": lambda: started(StaticQueueWorker(group=GROUP, buckets=2, iteration_length=10), lambda b, t: fail()),
-    "continuous": lambda: started(WhileLeading(GROUP, start=fail, stop=lambda: None)),
 }
 
 
@@ -72,16 +70,8 @@ def test_failing_group_of_any_kind_is_critical(kind, check):
     assert check("reports") == (Status.CRITICAL, [GROUP, "reports/weekly"], "")
 
 
-@pytest.mark.parametrize(
-    "start",
-    [
-        lambda: started(TokenWorker(group=GROUP, iteration_length=10), lambda: None),
-        lambda: started(WhileLeading(GROUP, start=lambda: None, stop=lambda: None)),
-    ],
-    ids=["interval", "continuous"],
-)
-def test_stopped_group_counts_until_it_is_forgotten(start, check, register):
-    worker = start()
+def test_stopped_group_counts_until_it_is_forgotten(check, register):
+    worker = started(TokenWorker(group=GROUP, iteration_length=10), lambda: None)
     assert check("reports")[0] is Status.OK
     worker.stop()
     assert check("reports")[0] is Status.CRITICAL
