@@ -11,7 +11,6 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import groupby
 from typing import Any
 
 from election.record import Record
@@ -126,9 +125,3 @@ def next_move(owners: Sequence[str | None], weights: Mapping[str, float], me: st
         if not held[me] and (shard := one_of(overloaded)) is not None:
             return AskFor(shard)
     return None
-
-
-def format_ranges(numbers: Iterable[int]) -> str:
-    """Format numbers as sorted ranges, such as `0-15,20`."""
-    runs = [[number for _, number in run] for _, run in groupby(enumerate(sorted(numbers)), lambda p: p[1] - p[0])]
-    return ",".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)

@@ -18,6 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from election.record import Record, State
+from politics.health.divided_work import format_ranges
 from politics.sharding import balance
 from politics.sharding.balance import (
     RESERVED,
@@ -26,7 +27,6 @@ from politics.sharding.balance import (
     Owner,
     TakeShard,
     fair_shares,
-    format_ranges,
     next_move,
     read_owner,
 )
