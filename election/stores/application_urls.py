@@ -7,8 +7,9 @@ left for the adapter to reject. A URL is also rejected if clients disagree about
 import re
 from urllib.parse import SplitResult, quote, unquote
 
+from election.stores.django_urls import socket_host_to_option, socket_path_to_host
 from election.stores.passwords import UNESCAPED_PASSWORD_HINT
-from election.stores.sqlalchemy_urls import for_libpq, option_values
+from election.stores.sqlalchemy_urls import escape_password, for_libpq, option_values
 from election.stores.tls_options import merge_mysql_tls, merge_postgresql_tls, merge_redis_tls
 from election.stores.urls import split_url
 
@@ -80,13 +81,15 @@ def split_server_url(url: str) -> SplitResult:
     """Split the URL of a server, and translate its scheme and options. Raises ValueError."""
     given_scheme, _, rest = url.partition(":")
     scheme = own_scheme(given_scheme.strip().lower())
-    if scheme in _POSTGRESQL + _MYSQL:
-        rest = _without_fragment(rest)
-    parts = with_own_options(split_url(f"{scheme}:{rest}"))
-    if scheme in _POSTGRESQL:
-        _reject_contradictions(parts.query.split("&"), "port")
-        return for_libpq(parts, names_driver="+" in given_scheme)
-    return parts
+    if scheme not in _POSTGRESQL + _MYSQL:
+        return with_own_options(split_url(f"{scheme}:{rest}"))
+    rest = _without_fragment(escape_password(rest))
+    parts = socket_path_to_host(split_url(f"{scheme}:{rest}"))
+    if scheme in _MYSQL:
+        return with_own_options(socket_host_to_option(parts))
+    parts = with_own_options(parts)
+    _reject_contradictions(parts.query.split("&"), "port")
+    return for_libpq(parts, names_driver="+" in given_scheme)
 
 
 def _without_fragment(text: str) -> str:

@@ -1,4 +1,4 @@
-"""Translates the parts of a PostgreSQL URL that SQLAlchemy reads differently from libpq.
+"""Translates the parts of a database URL that SQLAlchemy reads differently from libpq.
 
 `postgresql://` may be meant for either, so it is read SQLAlchemy's way only where libpq's is useless. With a driver,
 as in `postgresql+psycopg://`, it is SQLAlchemy's. If both ways could work and reach different tables, the URL is
@@ -22,6 +22,29 @@ _SELECTS_DATA = ("host", "dbname", "user", "service")
 _MAY_CONTAIN_EQUALS = ("options", "password", "sslpassword")
 """In any other value, libpq is right to reject an `=`: a mistyped `&` may hide `sslmode`."""
 
+_LOGIN = re.compile(r"//[^:/?#@\[]*:(?P<password>[^@]*)@[^@?]*(?:\?|\Z)")
+"""`//user:password@`, with no other @ before the options."""
+_PORT_AND_PATH = re.compile(r"\d*(?:,[^/]*)?/")
+_SPECIAL_IN_PASSWORD = re.compile(r"[/?#\[\]]|%(?![0-9A-Fa-f]{2})")
+
+
+def escape_password(text: str) -> str:
+    """Percent-encode the password in `//user:password@host…`, for PostgreSQL or MySQL.
+
+    The text is returned unchanged if `user:password` could also be a host with its port and more, as in
+    `//db:5432/shop?user=me@corp`.
+    """
+    login = _LOGIN.match(text)
+    if not login:
+        return text
+    password = login["password"]
+    may_end_in_option = "=" in password.partition("?")[2]
+    if may_end_in_option or _PORT_AND_PATH.match(password):
+        return text
+    escaped = _SPECIAL_IN_PASSWORD.sub(lambda special: quote(special[0], safe=""), password)
+    start, end = login.span("password")
+    return text[:start] + _escape_spaces(escaped) + text[end:]
+
 
 def for_libpq(parts: SplitResult, *, names_driver: bool) -> SplitResult:
     """Return the URL as libpq must get it.
@@ -44,7 +67,7 @@ def for_libpq(parts: SplitResult, *, names_driver: bool) -> SplitResult:
 
 def _escape_spaces(text: str) -> str:
     """Percent-encode the spaces between words, which libpq rejects. It trims the others."""
-    words = text.strip(" ")
+    words = text.strip(" \t\r\n")
     return text.replace(words, words.replace(" ", "%20"), 1)
 
 

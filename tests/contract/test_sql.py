@@ -89,8 +89,8 @@ def test_old_server_is_rejected(scheme, server, opened, monkeypatch):
 @pytest.mark.parametrize(
     ("url", "keyword"),
     [
-        ("postgresql://u:hunter2%zz@h/d", "%25"),
-        ("postgresql://u:hun:ter2/x@h/d", "%2F"),
+        ("postgresql://h/d?password=hunter2%zz", "%25"),
+        ("postgresql://u:hun:ter2/x@y@h/d", "%2F"),
         ("postgresql://u:12/hunter2@h/d", "%2F"),
         ("postgresql://h/d?password=hunter2&colour=blue", "percent-encode"),  # the rest may be part of the password
         ("postgresql://u:hunter2@h/d?colour=blue", "unknown option colour"),
@@ -98,7 +98,7 @@ def test_old_server_is_rejected(scheme, server, opened, monkeypatch):
         ("postgresql://h/d?timeout=soon", "soon"),
         ("postgresql://h/d?durable=no", "durable=yes"),
         ("mysql://u:hunter2@h:port/d", "host:port"),
-        ("mysql://u:hun:ter2/x@h/d", "%2F"),
+        ("mysql://u:hun:ter2/x@y@h/d", "%2F"),
         ("mysql://h/d/e", "database name"),
         ("mysql://h/d?colour=blue", "unknown option colour"),
         ("mysql://h/d?ssl=maybe", "true or false"),

@@ -126,3 +126,57 @@ def test_unknown_scheme_lists_every_supported_one() -> None:
     with pytest.raises(BadStoreURL) as caught:
         open_register("mongodb://localhost")
     assert [scheme for scheme in ADAPTERS if f" {scheme}://" not in str(caught.value)] == []
+
+
+def mysql_clients(url: str) -> list[Any]:
+    """Return a store, and a job queue's server."""
+    return [open_register(url), Database(url)._connections]
+
+
+@pytest.mark.parametrize("password", ["p/w==", "p?w", "12#w", "[pw", "p]w[", "p w", "100%", "p%zw", "a=:/?#[] &b"])
+def test_unescaped_password_works_and_is_not_shown(password: str) -> None:
+    rest = f"://app:{password}@localhost:6000/shop?timeout=2"
+    for settings in libpq_settings(f"postgresql{rest}"):
+        assert (settings["password"], settings["host"], settings["dbname"]) == (password, "localhost", "shop")
+    for client in mysql_clients(f"mysql{rest}"):
+        assert (client._settings.password, client._settings.endpoints) == (password, [("localhost", 6000)])
+    register = open_register(f"postgresql{rest}")
+    assert address_of(register) == "postgresql://app:***@localhost:6000/shop?timeout=2"
+    assert public_url(register) == "postgresql://localhost:6000/shop"
+
+
+@pytest.mark.parametrize("address", ["localhost:5432", "localhost:", "[::1]:5432", "a:1,b:2", "tcp:localhost:5432"])
+def test_at_sign_in_an_option_does_not_end_a_password(address: str) -> None:
+    for settings in libpq_settings(f"postgresql://{address}/shop?user=me@corp"):
+        assert (settings["user"], settings["dbname"], settings.get("password")) == ("me@corp", "shop", None)
+
+
+@pytest.mark.parametrize("password", ["12/34", "/pw", "12/shop?w=x", "p/w@x"])
+@pytest.mark.parametrize("scheme", ["postgresql", "mysql"])
+def test_ambiguous_password_is_refused(scheme: str, password: str) -> None:
+    with pytest.raises(BadStoreURL, match="percent-encode"):
+        open_register(f"{scheme}://app:{password}@localhost/shop")
+
+
+@pytest.mark.parametrize(
+    "socket",
+    [
+        "//cloudsql/p:r:i",
+        "//cloudsql/p%3Ar%3Ai",
+        ":5432//cloudsql/p:r:i",
+        "%2Fcloudsql%2Fp%3Ar%3Ai",
+        "%2fcloudsql%2fp%3ar%3ai:5432",
+    ],
+)
+def test_django_socket_url_selects_the_socket(socket: str) -> None:
+    for settings in libpq_settings(f"postgres://app:pw@{socket}/shop"):
+        assert (settings["host"], settings["dbname"], settings["password"]) == ("/cloudsql/p:r:i", "shop", "pw")
+    for client in mysql_clients(f"mysql://app:pw@{socket}/shop"):
+        assert (client._path, client._settings.prefix, client._settings.password) == ("/cloudsql/p:r:i", "shop", "pw")
+
+
+def test_path_after_a_host_is_not_a_socket() -> None:
+    for settings in libpq_settings("postgres://localhost//a/b"):
+        assert settings["dbname"] == "/a/b"
+    with pytest.raises(BadStoreURL, match="Remove the host"):
+        open_register("postgres://localhost//cloudsql/p:r:i/shop")

@@ -106,8 +106,8 @@ def test_url_means_what_it_means_to_its_driver(scheme: str, driver: Callable[[st
             expected = target(driver(url))
         except (ValueError, TypeError, psycopg.Error, sqlalchemy.exc.ArgumentError):
             continue
-        if "@" in expected.get("host", ""):  # the driver has misread a password, and could not connect
-            continue
+        if "@" in expected.get("host", "") or re.search(r"[^\d,]", expected.get("port", "")):
+            continue  # the driver has misread a password, and could not connect
         try:
             found = target(our_settings(use(url)))
         except BadStoreURL as error:

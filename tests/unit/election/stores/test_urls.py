@@ -209,7 +209,7 @@ def test_relative_path_in_a_deleted_working_directory_is_rejected(monkeypatch, t
         "memcached://localhost:11211,password=hunter2",
         "postgresql://localhost/app;password=hunter2",
         "postgresql://localhost/app?password=a&hunter2=b",
-        "postgresql://app:[hunter2@localhost/app",
+        "postgresql://app:[hunter2@localhost/app?colour=blue",
         "postgresql:///app:hunter2@localhost/app",
         "mysql://app@server:hunter2@localhost/app?colour=blue",
         "mysql://localhost/app?password=a&hunter2=b",
