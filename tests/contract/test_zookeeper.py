@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kazoo.security import make_digest_acl
 
 from election import StoreUnavailable, open_register
 from election.register import Swap
 from tests.support.processes import free_port
-from tests.support.registers import client, try_read
+from tests.support.registers import client, read_error, try_read
 from tests.support.servers.zookeeper import ZooKeeper, raw_client
 from tests.support.waiting import until
 
@@ -102,6 +103,21 @@ def test_other_users_are_rejected_permanently(zookeeper: ZooKeeper) -> None:
         assert caught.value.permanent
         assert "another user" in str(caught.value)
         assert "secret" not in str(caught.value) + repr(register.__dict__)
+
+
+def test_path_under_an_unreadable_parent_works_once_it_exists(zookeeper: ZooKeeper, name: str) -> None:
+    """Only ZooKeeper 3.8.4, 3.9.2 and later deny `exists` on the parent."""
+    with raw_client(zookeeper) as admin, client(f"zookeeper://app:pw@{zookeeper.address}/{name}/app") as register:
+        admin.add_auth("digest", "admin:secret")
+        admin.create(f"/{name}", acl=[make_digest_acl("admin", "secret", all=True)])
+        error = read_error(register)
+        assert error.permanent
+        assert f"create /{name}/app" in str(error)
+
+        admin.create(f"/{name}/app", acl=[make_digest_acl("app", "pw", all=True)])
+        assert register.swap("a", b"1", None) is not None
+        assert list(register.names()) == ["a"]
+        assert register.identity()
 
 
 def test_watch_and_versions_survive_a_restart(zookeeper: ZooKeeper) -> None:

@@ -36,6 +36,10 @@ CLOSED_HINT = (
     ": it closed the connection. If this host has too many connections, raise maxClientCnxns in zoo.cfg (default 60)"
 )
 DENIED_HINT = "the nodes belong to another user, or the password is wrong"
+CREATE_DENIED_HINT = (
+    "its parent belongs to another user, or the password is wrong. The store's path must exist with all permissions "
+    "for this user, or its parent must allow CREATE"
+)
 
 
 class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc]
@@ -152,9 +156,19 @@ class ZooKeeperConnection:
     def ensure_node(self, path: str, data: bytes = b"") -> None:
         """Create a node unless it exists."""
         # Check first: a user without the CREATE permission may still use an existing node.
-        if self.result_or_none(self.client.exists_async(path)) is None:
+        if self._exists(path):
+            return
+        try:
             with contextlib.suppress(NodeExistsError):
                 next(self.wait([self.client.create_async(path, data)]))
+        except NoAuthError as exc:
+            raise NoAuthError(f"cannot create {path}: {CREATE_DENIED_HINT}") from exc
+
+    def _exists(self, path: str) -> bool:
+        try:
+            return self.result_or_none(self.client.exists_async(path)) is not None
+        except NoAuthError:  # since 3.8.4 and 3.9.2, `exists` needs READ, but only on a node that exists
+            return True
 
     def interrupt(self) -> None:
         """Shut down the socket. Thread-safe."""

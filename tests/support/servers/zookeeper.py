@@ -1,6 +1,7 @@
-"""A standalone ZooKeeper server for tests."""
+"""A standalone ZooKeeper server for tests. Set `$ZOOKEEPER_CLASSPATH` to run another version."""
 
 import contextlib
+import os
 import shutil
 import socket
 from collections.abc import Iterator
@@ -34,7 +35,7 @@ class ZooKeeper(ServerProcess):
         command = [
             java, "-Xmx96m", "-Xshare:auto", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
             "-Dzookeeper.jmx.log4j.disable=true",
-            "-Dzookeeper.preAllocSize=64", "-cp", LIBRARIES,
+            "-Dzookeeper.preAllocSize=64", "-cp", os.environ.get("ZOOKEEPER_CLASSPATH", LIBRARIES),
             "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(config),
         ]  # fmt: skip
         super().__init__(port, command, directory)
