@@ -63,6 +63,10 @@ def test_systemd_unit_is_valid(tmp_path: Path) -> None:
     assert "politics@" not in done.stderr, done.stderr  # an unknown setting is only a warning
 
 
+def test_unit_is_not_stopped_when_the_oom_killer_ends_a_run() -> None:
+    assert "OOMPolicy=continue" in UNIT.splitlines()
+
+
 def test_command_of_the_unit_sends_notifications(tmp_path: Path, old_store: str) -> None:
     (command,) = re.findall(r"^# +COMMAND=(.*)$", UNIT, re.MULTILINE)
     options = ["--finish-on-stop", "--grace", "5m"]
