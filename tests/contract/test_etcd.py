@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,8 +16,11 @@ from election.stores.etcd import EtcdRegister
 from election.stores.etcd.connection import EtcdConnection
 from election.stores.etcd.generation import Generation
 from election.stores.etcd.operations import prefix_range
-from tests.support.registers import client, retry_until_available, try_read
+from tests.support.certificates import make_certificates
+from tests.support.processes import free_port
+from tests.support.registers import client, read_error, retry_until_available, try_read
 from tests.support.servers.etcd import Etcd, cluster
+from tests.support.servers.gateway import assert_every_response_is_an_outage, failing_gateway
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import until
 
@@ -145,9 +149,45 @@ def test_prefix_permission_suffices_and_bad_credentials_fail_permanently(own_etc
         assert "hidden" not in str(caught.value) + repr(register.__dict__)
 
 
-def test_expired_token_is_renewed(own_etcd: Etcd) -> None:
+def enable_auth(server: Etcd) -> None:
     for command in ("user add root:secret", "user grant-role root root", "auth enable"):
-        own_etcd.control(*command.split())
+        server.control(*command.split())
+
+
+def test_jwt_is_renewed_after_a_change_of_roles(tmp_path: Path) -> None:
+    (tmp_path / "key").write_text("signing key")
+    with Etcd("--bcrypt-cost=4", f"--auth-token=jwt,sign-method=HS256,priv-key={tmp_path}/key") as server:
+        enable_auth(server)
+        with client(f"etcd://root:secret@{server.address}") as register:
+            version = register.swap("a", b"1", None)
+            server.control("--user=root:secret", "role", "add", "one")
+            version = register.swap("a", b"2", version)
+            assert version is not None
+            server.control("--user=root:secret", "role", "add", "two")
+            assert register.version("a") == version
+
+
+def test_client_certificate_works_only_without_a_common_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    make_certificates(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    sign = "openssl req -x509 -key server.key -CA ca.pem -CAkey ca.key -subj /O=shop -out nameless.pem"
+    subprocess.run(sign.split(), check=True, capture_output=True)
+    server = Etcd("--client-cert-auth", "--trusted-ca-file=ca.pem", "--cert-file=server.pem", "--key-file=server.key")
+    secure = f"127.0.0.1:{free_port()}"
+    server._command.append(f"--listen-client-urls=http://{server.address},https://{secure}")
+    with server:
+        enable_auth(server)
+        url = f"etcds://root:secret@{secure}?timeout=10&ca=ca.pem&key=server.key"
+        with client(f"{url}&cert=server.pem") as register:
+            error = read_error(register)
+        assert error.permanent
+        assert "without a Common Name" in str(error)
+        with client(f"{url}&cert=nameless.pem") as register:
+            assert register.swap("a", b"1", None) is not None
+
+
+def test_expired_token_is_renewed(own_etcd: Etcd) -> None:
+    enable_auth(own_etcd)
     with client(f"etcd://root:secret@{own_etcd.address}") as register:
         version = register.swap("a", b"1", None)
         assert isinstance(register, EtcdRegister)
@@ -243,3 +283,9 @@ def test_disabled_gateway_is_a_permanent_error_that_names_the_setting() -> None:
         with pytest.raises(StoreUnavailable, match="enable-grpc-gateway: true") as caught:
             register.read("a")
         assert caught.value.permanent
+
+
+@pytest.mark.parametrize("login", ["", "app:secret@"])
+def test_any_error_from_a_proxy_is_an_outage(login: str) -> None:
+    with failing_gateway() as gateway:
+        assert_every_response_is_an_outage(gateway, f"etcd://{login}127.0.0.1:{gateway.server_port}?timeout=10")

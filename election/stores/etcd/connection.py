@@ -10,6 +10,7 @@ import warnings
 from collections.abc import Iterator, Sequence
 from queue import SimpleQueue
 from typing import Any
+from urllib.parse import urljoin
 
 from requests import Session
 from requests.adapters import HTTPAdapter
@@ -28,20 +29,28 @@ with warnings.catch_warnings():
 
 WATCH_IDLE_SECONDS = 60.0
 """Time without a change after which a watch reconnects, in case its connection died silently."""
-PERMANENT_ERRORS = re.compile("authentication failed|permission denied|user name is empty")
+PERMANENT_ERRORS = re.compile("(etcdserver|auth): (authentication failed|permission denied|user name is empty)")
+"""The prefix tells etcd's own errors from those of a proxy."""
+COMMON_NAME_ERROR = "CommonName of client sending a request against gateway"
+"""With users and --client-cert-auth, etcd's HTTP gateway refuses every certificate that has a Common Name."""
+COMMON_NAME_HINT = " (use a client certificate without a Common Name, and user:password@ in the URL)"
 GATEWAY_HINT = " (its HTTP gateway is off: set enable-grpc-gateway: true in its configuration)"
 """Advice for a 404. etcd 3.4 disables the gateway by default when started with a configuration file."""
 TLS_MISMATCH = re.compile("Remote end closed|UNEXPECTED_EOF|WRONG_VERSION|reset by peer")
 """Symptoms of a TLS mismatch between client and member. Which one appears depends on timing."""
 UNAUTHENTICATED = 16
 """gRPC status for a token that has expired or was lost in a server restart."""
+OUTDATED_TOKEN = re.compile("revision of auth store is old|revision in header is old")
+"""Any change to users or roles outdates every JWT. The wording depends on etcd's version."""
+MAX_ERROR_LENGTH = 300
+_PARSE_ERRORS = (LookupError, ValueError, TypeError, AttributeError, RecursionError)
 
 
 class NotApplied(StoreUnavailable):
     """The request definitely had no effect, so even a swap is safe to retry.
 
     Either the connection closed before anything was sent, or the server rejected our token, which it checks before
-    proposing anything to the cluster.
+    applying a request.
     """
 
 
@@ -108,8 +117,8 @@ class EtcdConnection:
         with self.errors():
             url = self._client.get_url(path)
             response = self._client.post(url, data=json.dumps(body), headers=self._headers, allow_redirects=False)
-            if not isinstance(response, dict):
-                raise ValueError("the response is not a JSON object")
+            if not isinstance(response, dict) or "header" not in response:
+                raise ValueError("the response is not from etcd")
             return response
 
     @contextlib.contextmanager
@@ -117,16 +126,33 @@ class EtcdConnection:
         """Translate errors in a request, or in parsing its response, to `StoreUnavailable`."""
         try:
             yield
-        except (Etcd3Exception, OSError, LookupError, ValueError, TypeError, AttributeError) as exc:
-            message, code = _describe_error(exc)
-            error_class = NotApplied if self.dropped or code == UNAUTHENTICATED else StoreUnavailable
-            gateway_off, connecting = message.startswith("404"), math.isinf(self.connected_at)
-            advice = GATEWAY_HINT if connecting and gateway_off else ""
-            if connecting and TLS_MISMATCH.search(message):
-                tls = self._settings.tls
-                advice = " (if it does not use TLS, use etcd://)" if tls else " (if it requires TLS, use etcds://)"
-            permanent = gateway_off or is_untrusted(exc) or bool(code and PERMANENT_ERRORS.search(message))
-            raise error_class(f"etcd at {self.address}: {message}{advice}", permanent=permanent) from exc
+        except (Etcd3Exception, OSError, *_PARSE_ERRORS) as exc:
+            raise self._unavailable(exc) from exc
+
+    def _unavailable(self, exc: Exception) -> StoreUnavailable:
+        message, code = _describe_error(exc)
+        text = f"etcd at {self.address}: {message}"
+        connecting = math.isinf(self.connected_at)
+        if message.startswith(COMMON_NAME_ERROR):
+            return StoreUnavailable(text + COMMON_NAME_HINT, permanent=True)
+        if connecting and message.startswith("404") and self._reaches_etcd():
+            return StoreUnavailable(text + GATEWAY_HINT, permanent=True)
+        if connecting and TLS_MISMATCH.search(message):
+            tls = self._settings.tls
+            text += " (if it does not use TLS, use etcd://)" if tls else " (if it requires TLS, use etcds://)"
+        permanent = is_untrusted(exc) or bool(code and PERMANENT_ERRORS.search(message))
+        if self.dropped or code == UNAUTHENTICATED or OUTDATED_TOKEN.search(message):
+            return NotApplied(text, permanent=permanent)
+        return StoreUnavailable(text, permanent=permanent)
+
+    def _reaches_etcd(self) -> bool:
+        """Return whether etcd itself responds. A proxy that has no route yet can send the very same 404."""
+        url = urljoin(self._client.get_url("/"), "/version")
+        try:
+            response = self._session.get(url, timeout=self._settings.timeout, allow_redirects=False)
+            return "etcdserver" in response.json()
+        except (OSError, *_PARSE_ERRORS):
+            return False
 
     def transact(self, compare: Sequence[Json], success: Sequence[Json], failure: Sequence[Json] = ()) -> Json:
         """Run one transaction."""
@@ -137,11 +163,14 @@ class EtcdConnection:
         if self._settings.user:
             user = {"name": self._settings.user, "password": self._settings.password}
             try:
-                self._headers["Authorization"] = self.request("/auth/authenticate", user)["token"]
+                response = self.request("/auth/authenticate", user)
             except StoreUnavailable as exc:
                 # etcd uses one gRPC code for several errors, so here and below only its text tells them apart.
                 if "authentication is not enabled" not in str(exc):
                     raise
+            else:
+                with self.errors():
+                    self._headers["Authorization"] = response["token"]
 
     def sample_state(self) -> MemberState:
         """Return the state of the member."""
@@ -185,13 +214,13 @@ class EtcdConnection:
 def _describe_error(exc: BaseException) -> tuple[str, int | None]:
     """Return an error's message, and its gRPC status if it came from etcd."""
     text = (exc.detail_text if isinstance(exc, Etcd3Exception) else None) or str(exc) or type(exc).__name__
-    with contextlib.suppress(ValueError, TypeError, AttributeError):
+    with contextlib.suppress(*_PARSE_ERRORS):
         message = json.loads(text)
-        return str(message.get("error") or message.get("message")), message.get("code")
+        return str(message.get("error") or message["message"])[:MAX_ERROR_LENGTH], message.get("code")
     # The libraries wrap network errors in several verbose layers. Use the innermost message.
     cause = exc.__context__
     while cause is not None:
         if isinstance(cause, OSError) and str(cause):
             text = str(cause)
         cause = cause.__context__
-    return text[:300].strip(), None
+    return " ".join(text[:MAX_ERROR_LENGTH].split()), None
