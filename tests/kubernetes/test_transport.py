@@ -10,7 +10,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from election.stores.kubernetes import session
 from tests.support.registers import read_error
+from tests.support.servers.gateway import assert_every_response_is_an_outage, failing_gateway
 from tests.support.waiting import DEADLINE
 
 
@@ -100,3 +102,17 @@ def test_proxy_gets_its_password(error_with, monkeypatch, source):
         assert "hidden" not in error_with(cluster, {"token": "stub"})
     assert requests[0]["Proxy-Authorization"] == f"Basic {base64.b64encode(b'app:hidden@+1').decode()}"
     assert requests[0]["Authorization"] is None
+
+
+def test_any_error_from_a_gateway_is_an_outage(tmp_path, monkeypatch):
+    monkeypatch.setattr(session, "DENIAL_GRACE_SECONDS", 0)
+    monkeypatch.setattr(session, "THROTTLE_SECONDS", 0)
+    with failing_gateway() as gateway:
+        config = {
+            "current-context": "test",
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "clusters": [{"name": "test", "cluster": {"server": f"http://127.0.0.1:{gateway.server_port}"}}],
+            "users": [{"name": "test", "user": {"token": "secret"}}],
+        }
+        (tmp_path / "config").write_text(json.dumps(config))
+        assert_every_response_is_an_outage(gateway, f"kubernetes://shop?kubeconfig={tmp_path}/config&timeout=10")

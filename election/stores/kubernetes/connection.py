@@ -30,7 +30,7 @@ from election.stores.kubernetes.leases import Json
 
 SERVICE_ACCOUNT_DIRECTORY = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _REQUEST_ERRORS = (HTTPError, http.client.HTTPException, OSError)
-_PARSE_ERRORS = (ValueError, LookupError, TypeError, AttributeError)
+_PARSE_ERRORS = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 _MIN_TOKEN_LENGTH = 6  # a shorter one is a placeholder, and would match ordinary words
 
 

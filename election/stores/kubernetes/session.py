@@ -89,14 +89,15 @@ class KubernetesSession:
             raise self._error(status, message, cluster)
 
     def _error(self, status: int, message: Json, cluster: ClusterAccess) -> StoreUnavailable:
-        text = f"Kubernetes responded {status}: {message.get('message')}"
+        text = f"Kubernetes responded {status}: {message.get('message', 'no message')}"
+        from_api_server = _is_status(message)
         error = RequestRefused if status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND) else StoreUnavailable
         if status == HTTPStatus.TOO_MANY_REQUESTS:
             self._throttled_until = uptime() + THROTTLE_SECONDS
         if status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
-            if message.get("details", {}).get("kind") == "namespaces":
+            if from_api_server and message.get("details", {}).get("kind") == "namespaces":
                 text += f". Run: kubectl create namespace {cluster.namespace}"
-            return error(text, permanent=status in (400, 404, 422) and message.get("kind") == "Status")
+            return error(text, permanent=from_api_server and status in (400, 404, 422))
         if status == HTTPStatus.UNAUTHORIZED:
             text += ". The token or client certificate is invalid or has expired"
         else:
@@ -105,6 +106,8 @@ class KubernetesSession:
             self._login.reject(cluster)  # the user may have logged in since the credentials were loaded
             if cluster.login_advice:
                 text += f". {cluster.login_advice}"
+        if not from_api_server:
+            return error(text)
         if self._denied_since is None:
             self._denied_since = uptime()
         return error(text, permanent=uptime() - self._denied_since >= DENIAL_GRACE_SECONDS)
@@ -129,9 +132,14 @@ def parse_body(body: bytes, cluster: ClusterAccess) -> Json:
     return {"message": " ".join(cluster.redact(body.decode(errors="replace"))[:200].split())}
 
 
+def _is_status(message: Json) -> bool:
+    """Return whether an error has the API server's format. Any other is a gateway's, and counts as an outage."""
+    return message.get("kind") == "Status" and isinstance(message.get("details", {}), dict)
+
+
 def _is_mismatch(status: int, message: Json) -> bool:
     """Return whether the API server reports that the Lease is missing, already exists or has another version."""
-    if message.get("kind") != "Status":  # a proxy's 404 says nothing about the Lease
+    if not _is_status(message):  # a proxy's 404 says nothing about the Lease
         return False
     details = message.get("details", {})
     if status == HTTPStatus.UNPROCESSABLE_ENTITY:
