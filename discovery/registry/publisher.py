@@ -117,7 +117,7 @@ class Publisher:
         with self._claim(service_url.app, draft.key):
             self._discover_providers(service_url, shared=not draft.unique)
             if draft.unique or any(other.unique for other in self._view.providers(service_url)):
-                self._check_name_free(service_url, our_announcement=None)
+                self._check_name_free(service_url, None)
             draft = self._with_scope(draft)
             self._warn_if_behind_nat(draft)
             skip_wait = draft.unique and self._is_uncontested(service_url.app)
