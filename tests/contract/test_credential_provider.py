@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from discovery import Registry
 from election import Lock, Register, StoreUnavailable, look
 from election.record import State
 from election.stores import credentials, public_url
@@ -98,6 +99,13 @@ def test_queue_follows_a_rotation(account: Account) -> None:
 def test_provider_overrides_the_login_in_the_url(account: Account, opened: Opened) -> None:
     url = account.url.replace(f"{account.user}@", "nobody:wrong@").replace(":password", ":user_and_password")
     assert opened(url).identity()
+
+
+@on_each_server
+def test_announcements_through_the_store_log_in_too(account: Account, opened: Opened) -> None:
+    with Registry(store=opened(account.url)) as provider, Registry(store=opened(account.admin_url)) as observer:
+        provider.register(account.user, url="http://192.0.2.1")
+        assert observer.find(account.user, timeout=DEADLINE) == "http://192.0.2.1"
 
 
 @on("postgresql", "redis")
