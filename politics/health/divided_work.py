@@ -56,7 +56,7 @@ class ItemCounts:
     dead_letters: int = 0
 
 
-class Items(NamedTuple):
+class ItemStatus(NamedTuple):
     """What a record says about buckets or items. `feed_error` is why a feed has ended early."""
 
     counts: ItemCounts | None = None

@@ -10,7 +10,7 @@ choose what is imported, and bundlers find the readers. The marks are part of th
 """
 
 from election.record import Record
-from politics.health.divided_work import SHARD_COUNT_PROBES, Items, RecordReader, Shards, read_or_none
+from politics.health.divided_work import SHARD_COUNT_PROBES, ItemStatus, RecordReader, Shards, read_or_none
 
 SHARD_MARK = "shards"
 """A key in the note of the leases `GROUP/0`, `GROUP/1` and so on."""
@@ -52,10 +52,10 @@ def has_items(record: Record) -> bool:
     return ITEMS_MARK in record.note
 
 
-def read_items(record: Record, timeout: float) -> Items:
+def read_items(record: Record, timeout: float) -> ItemStatus:
     """Return a group's progress. Wait up to `timeout` seconds for its leader's assignments; 0 skips that query."""
     if not has_items(record):
-        return Items()
+        return ItemStatus()
     from politics.sharing import status
 
     return status.read_items(record, timeout)
