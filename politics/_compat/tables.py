@@ -64,7 +64,9 @@ MOVED_MODULES = {
     "politics.overview.troubles": "politics.ops.overview.incidents",
     "politics.overview.verdict": "politics.ops.overview.health_check",
     "politics.overview.words": "politics.ops.overview.summaries",
-    "politics.sharding.pool": "politics.sharding.run",
+    "politics.runtime.run": "politics.runtime.life_cycle",
+    "politics.sharding.pool": "politics.sharding.life_cycle",
+    "politics.sharding.run": "politics.sharding.life_cycle",
     "politics.sharding.survey": "politics.sharding.ownership",
     "politics.sharing.feeds.display": "politics.sharing.feeds.progress_line",
     "politics.sharing.feeds.growing": "politics.sharing.feeds.streaming_table",
@@ -73,6 +75,7 @@ MOVED_MODULES = {
     "politics.sharing.feeds.shelf": "politics.sharing.feeds.failure_store",
     "politics.sharing.feeds.trials": "politics.sharing.feeds.attempts",
     "politics.sharing.feeds.unfinished": "politics.sharing.feeds.partial_line",
+    "politics.sharing.run": "politics.sharing.life_cycle",
     "politics.sharing.table": "politics.sharing.assignment_table",
     "politics.sharing.term": "politics.sharing.item_term",
     "politics.term": "politics.worker.term",
@@ -85,7 +88,7 @@ MOVED_MODULES = {
     "politics.worker.mistakes": "politics.runtime.validation",
     "politics.worker.overtime": "politics.runtime.time_limits",
     "politics.worker.pool": "politics.runtime.multi_lease",
-    "politics.worker.run": "politics.runtime.run",
+    "politics.worker.run": "politics.runtime.life_cycle",
     "politics.worker.schedule": "politics.worker.cron.schedule",
     "politics.worker.scheduler": "politics.scheduling.scheduler",
     "politics.worker.surprises": "politics.worker.cron.pitfalls",
@@ -96,7 +99,10 @@ MOVED_MODULES = {
 
 RENAMED = {
     "politics": {"BadAddress": "politics.BadStoreURL"},
+    "politics.runtime.run": {"Run": "politics.runtime.life_cycle.LifeCycle"},
     "politics.settings": {"unnamed": "election.stores.default_store.explain_default_store"},
+    "politics.sharding.run": {"ShardRun": "politics.sharding.life_cycle.ShardLifeCycle"},
+    "politics.sharing.run": {"SharedRun": "politics.sharing.life_cycle.SharedLifeCycle"},
     "politics.token_worker": {"Work": "politics.worker.executor.Work"},
     "politics.worker": {"Scheduler": "politics.Scheduler"},
 }

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from election.clock import wall_ms
 from politics.health.status import LeaseStatus, read_status
 from politics.health.verdict import Evidence, Problem, verdict
-from politics.runtime.daemon import Daemon, run_of
+from politics.runtime.daemon import Daemon, life_cycle_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,10 +22,10 @@ class Report:
 
 def local_report(worker: Daemon, lease: str) -> Report | None:
     """Judge one of a worker's leases. Return None unless the worker is running and has polled the store."""
-    run = run_of(worker)
-    if run is None:
+    life_cycle = life_cycle_of(worker)
+    if life_cycle is None:
         return None
-    seen = run.observation(lease)
+    seen = life_cycle.observation(lease)
     if seen is None:
         return None
     now = wall_ms() / 1000
@@ -36,4 +36,4 @@ def local_report(worker: Daemon, lease: str) -> Report | None:
         record_error=seen.record_error,
         stuck=seen.stuck,
     )
-    return Report(status, verdict(status, now, evidence), run.group, seen.lease_until)
+    return Report(status, verdict(status, now, evidence), life_cycle.group, seen.lease_until)

@@ -132,7 +132,7 @@ class ElectedConsumer(Daemon):
         self._attempts = attempts
         self._grace = grace
         self._options = options
-        self._ttl = self._make_run(None).policy.ttl
+        self._ttl = self._make_life_cycle(None).policy.ttl
         # RabbitMQ closes a connection after two or three missed heartbeats: when the lease expires or soon after.
         self._heartbeat = max(1, round(self._ttl / 2))
         self._clock, self._broker = SystemClock(), self._connect(broker, confirm_publish=True)
@@ -165,7 +165,7 @@ class ElectedConsumer(Daemon):
         """
         run_in_foreground([self], "process()")
 
-    def _make_run(self, work: None) -> LeaderLoop:
+    def _make_life_cycle(self, work: None) -> LeaderLoop:
         loop: LeaderLoop = LeaderLoop(
             self.group, lambda term: self._lead(term, loop.streak), grace=self._grace, **self._options
         )

@@ -18,9 +18,9 @@ from election.rules import View
 from election.stores import address_of
 from election.term import Note
 from election.validation import check_number
+from politics.runtime.life_cycle import is_unfinished, job_children
 from politics.runtime.outcome import Ending, Outcome
-from politics.runtime.run import is_unfinished, job_children
-from politics.runtime.single_lease import LeaseRun
+from politics.runtime.single_lease import LeaseLifeCycle
 from politics.runtime.time_limits import Limits
 from politics.runtime.validation import check_time_limit
 from politics.settings import find_store
@@ -58,7 +58,7 @@ def check_options(options: Options) -> None:
         raise TypeError(f"Unknown option {', '.join(sorted(unknown))}. Supported: {supported}")
 
 
-class LeaderLoop(LeaseRun):
+class LeaderLoop(LeaseLifeCycle):
     """Campaigns for a lease until it is stopped, and calls `govern` with each term that it wins.
 
     If `govern` raises, the error is logged, the lease is released, and the next campaign starts after an exponential

@@ -17,7 +17,7 @@ from election.durations import Duration, total_seconds
 from politics.leading.leader_loop import LeaderLoop, Options, wait_until_near_expiry
 from politics.runtime.daemon import process, reject_concurrent_start
 from politics.runtime.error_text import safe_repr
-from politics.runtime.run import prepare_start, stop_runs
+from politics.runtime.life_cycle import prepare_start, stop_life_cycles
 from politics.runtime.user_code import user_code
 from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 
@@ -120,7 +120,7 @@ class WhileLeading:
 
     def stop(self) -> None:
         """Stop the service and release the lease, waiting up to `grace` seconds. Does nothing if not running."""
-        stop_runs([self._leader_loop], "asked to stop")
+        stop_life_cycles([self._leader_loop], "asked to stop")
 
     def __enter__(self) -> Self:
         self.start()

@@ -21,8 +21,8 @@ from politics.metrics.families import Sample, as_families
 from politics.metrics.store_check import StoreCheck
 from politics.monitoring.shared_samples import BUSY_TIMEOUT_SECONDS, Samples, SharedSamples, remove_abandoned_files
 from politics.monitoring.workers import Runnable, leases_of
-from politics.runtime.daemon import run_of, store_of, subscribe
-from politics.runtime.run import Run
+from politics.runtime.daemon import life_cycle_of, store_of, subscribe
+from politics.runtime.life_cycle import LifeCycle
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
 from politics.worker.token_worker import GroupWorker
@@ -72,7 +72,7 @@ class Monitor:
         self._workers = workers
         self._lock = ProcessLocal(threading.Lock)
         self._publishers = ProcessLocal(dict[int, _Publisher])
-        """The publisher of each worker's latest run, by the worker's `id`."""
+        """The publisher of each worker's latest life cycle, by the worker's `id`."""
         for worker in workers:
             subscribe(worker, functools.partial(self._see, worker))
 
@@ -113,22 +113,22 @@ class Monitor:
         return SharedSamples([worker.group for worker in self._workers])
 
     def _running(self) -> list["_Publisher"]:
-        return [publisher for publisher in tuple(self._publishers.get().values()) if publisher.run.alive]
+        return [publisher for publisher in tuple(self._publishers.get().values()) if publisher.life_cycle.alive]
 
     def _see(self, worker: Runnable, event: Event) -> None:
         if publisher := self._publisher_of(worker):  # otherwise a late event, or one from a copy of the worker
             publisher.see(event)
 
     def _publisher_of(self, worker: Runnable) -> "_Publisher | None":
-        """Return the publisher of a worker's run, starting it if necessary. None if the worker is not running here."""
-        run = run_of(worker)
+        """Return the publisher of a worker's life cycle, starting it if necessary. None if it has none here."""
+        life_cycle = life_cycle_of(worker)
         publishers = self._publishers.get()
-        if run is None:
+        if life_cycle is None:
             return None
         with self._lock.get():
             publisher = publishers.get(id(worker))
-            if publisher is None or publisher.run is not run:
-                publisher = publishers[id(worker)] = _Publisher(worker, run, self._shared())
+            if publisher is None or publisher.life_cycle is not life_cycle:
+                publisher = publishers[id(worker)] = _Publisher(worker, life_cycle, self._shared())
         return publisher
 
 
@@ -156,10 +156,10 @@ def _pooled(totals: Samples, live: Sequence[Samples]) -> Iterator[Sample]:
 
 
 class _Publisher:
-    """Computes the metrics of one run, and shares them from a background thread until the run has finished."""
+    """Computes the metrics of one life cycle, and shares them from a background thread until it has finished."""
 
-    def __init__(self, worker: Runnable, run: Run, shared: SharedSamples) -> None:
-        self.run = run
+    def __init__(self, worker: Runnable, life_cycle: LifeCycle, shared: SharedSamples) -> None:
+        self.life_cycle = life_cycle
         self.id = os.urandom(8).hex()
         self._shared = shared
         families = MetricFamilies()
@@ -167,18 +167,18 @@ class _Publisher:
             Metrics(name, families, report=functools.partial(local_report, worker, name))
         self._by_lease = families.groups
         stores = dict.fromkeys(self._by_lease, store_of(worker))
-        self._store_check = StoreCheck(stores, self._by_lease.values(), lambda: run.refused)
+        self._store_check = StoreCheck(stores, self._by_lease.values(), lambda: life_cycle.refused)
         self._published: Samples = {}
         self._changed = False
         self._finished = threading.Event()
         self._thread = threading.Thread(target=self._publish_until_finished, name="politics-metrics", daemon=True)
         self._thread.start()
         self._store_check.start()
-        run.call_when_finished(self._finish)
+        life_cycle.call_when_finished(self._finish)
 
     @property
     def ready(self) -> bool:
-        running = self.run.alive and not self.run.refused
+        running = self.life_cycle.alive and not self.life_cycle.refused
         obstacle = why_not_ready(self._by_lease.values(), running=running, may_write=self._store_check.may_write)
         return obstacle is None
 
@@ -209,10 +209,12 @@ class _Publisher:
             except (OSError, sqlite3.Error) as exc:
                 self._changed = True
                 if problems.due(str(exc)):
-                    log.warning("%s: cannot share metrics through the temporary directory: %s", self.run.group, exc)
+                    log.warning(
+                        "%s: cannot share metrics through the temporary directory: %s", self.life_cycle.group, exc
+                    )
             if last:
                 return
-            last = self._finished.wait(PUBLISH_SECONDS) or not self.run.alive
+            last = self._finished.wait(PUBLISH_SECONDS) or not self.life_cycle.alive
 
     def _publish(self, last: bool) -> None:
         changed = self._changed

@@ -27,7 +27,7 @@ class Member:
     lease_ttl: Duration = 10.0
     grace: Duration = 10.0
     announce: bool = True
-    _run: Any = None
+    _politics_life_cycle: Any = None
     _register: Register
 
     def peers(self) -> tuple[Peer, ...]:
@@ -37,11 +37,11 @@ class Member:
         is stopped or has `announce=False`.
         """
         inside_run.reject("peers()", "Call it in on_elected, and keep the result on self")
-        run = self._run
-        if not run or not run.announcer:
+        life_cycle = self._politics_life_cycle
+        if not life_cycle or not life_cycle.announcer:
             return ()
-        run.announcer.refresh()
-        peers: tuple[Peer, ...] = run.announcer.peers()
+        life_cycle.announcer.refresh()
+        peers: tuple[Peer, ...] = life_cycle.announcer.peers()
         return peers
 
     def watch_peers(self, callback: Callable[[PeerChange, Peer], object]) -> Callable[[], None]:

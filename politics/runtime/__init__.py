@@ -3,10 +3,11 @@
 The life cycle:
 
 - `daemon.py`: `Daemon`, the base of all workers, and `process`, which waits for a signal. Start reading there.
-- `run.py`: `Run`, one execution of a worker, with its threads. `single_lease.py` and `multi_lease.py` add elections.
+- `life_cycle.py`: `LifeCycle`, a worker from its start to its stop, with its threads.
+  `single_lease.py` and `multi_lease.py` add elections.
 - `systemd.py` reports to the service manager, and `inside_run.py` keeps workers from starting inside an isolated run.
 
-One call of a job:
+A *run*, which is one call of a job:
 
 - `supervisor.py` calls the job under its lease, and stops or abandons it. `protocols.py` says what a term must offer.
 - `time_limits.py` has the *overseer*, a thread that tells the supervisor when a job is late.

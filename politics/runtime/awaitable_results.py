@@ -23,7 +23,7 @@ def awaiting_result(call: Callable[[TermT], object], *, stays: bool = False) -> 
     it is already running, on a loop of the application. Nor is a `LeaseTerm`, which would resign.
 
     Args:
-        call: called with the term, on a thread of a `Run`.
+        call: called with the term, on a thread of a `LifeCycle`.
         stays: see `politics.runtime.event_loop.as_blocking`.
     """
     preload_asyncio(call)

@@ -1,4 +1,4 @@
-"""`MultiLeaseRun`: many leases in one process. One thread polls them all, and each job has its own thread."""
+"""`MultiLeaseLifeCycle`: many leases in one process. One thread polls them all, and each job has its own thread."""
 
 import collections
 import functools
@@ -17,7 +17,7 @@ from election.observation import Observation
 from election.retries import LogThrottle, OutageTracker
 from election.rules import MARK_CHECK_SECONDS
 from election.stores.prefix import adapter_of
-from politics.runtime.run import Run
+from politics.runtime.life_cycle import LifeCycle
 from politics.runtime.takeovers import TakeoverLog
 from politics.runtime.time_limits import Stoppable, StopReason
 
@@ -77,7 +77,7 @@ class PolledStore(Generic[W]):
         self.watches = watches
         self.outage = outage
         self.next_poll_at = 0.0
-        """When to poll next, on the run's clock."""
+        """When to poll next, on the life cycle's clock."""
         self._clock = clock
         self._resign_lock = threading.Lock()
         self._unreachable_until = 0.0
@@ -108,13 +108,13 @@ class PolledStore(Generic[W]):
                 self._unreachable_until = self._clock.now() + RESIGN_BACKOFF_SECONDS
 
 
-class MultiLeaseRun(Run, Generic[W]):
-    """A run that may hold many leases. Instead of a campaign for each, one request shows which have changed.
+class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
+    """A life cycle that may hold many leases. Instead of a campaign for each, one request shows which have changed.
 
     A subclass implements `_poll_leases`, `_seconds_until_next` and `_serve`.
 
     Args:
-        group: the run's name in logs.
+        group: the life cycle's name in logs.
         watches: the leases.
         register: the store that holds them.
         policy: the lease timings.
@@ -162,7 +162,7 @@ class MultiLeaseRun(Run, Generic[W]):
         """Calls of a watch's `end` or `mark_abandoned`, queued for the polling thread."""
 
     def observation(self, name: str) -> Observation | None:
-        """See `Run.observation`."""
+        """See `LifeCycle.observation`."""
         watch = self._watch_of[name]
         lead = watch.lead
         seen = watch.candidate.observation(lead)

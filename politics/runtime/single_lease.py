@@ -1,4 +1,4 @@
-"""`LeaseRun`: the election loop for one lease. Win it, serve the term, and campaign again."""
+"""`LeaseLifeCycle`: the election loop for one lease. Win it, serve the term, and campaign again."""
 
 import logging
 import random
@@ -15,22 +15,22 @@ from election.poller import outage_of
 from election.retries import LogThrottle, retrying
 from election.rules import View
 from election.term import Note
-from politics.runtime.run import Run
+from politics.runtime.life_cycle import LifeCycle
 from politics.runtime.takeovers import TakeoverLog
 from politics.runtime.time_limits import Stoppable, StopReason
 
 log = logging.getLogger("politics")
 
 
-class LeaseRun(Run):
-    """A run that repeatedly campaigns for one lease. A subclass implements `_plan` and `_serve`.
+class LeaseLifeCycle(LifeCycle):
+    """A life cycle that repeatedly campaigns for one lease. A subclass implements `_plan` and `_serve`.
 
-    Unlike `MultiLeaseRun`, which polls many leases in one request, it sleeps until a change notification arrives or
-    the lease may have expired.
+    Unlike `MultiLeaseLifeCycle`, which polls many leases in one request, it sleeps until a change notification arrives
+    or the lease may have expired.
 
     Args:
         group: the lease name.
-        grace, clock: see `Run`.
+        grace, clock: see `LifeCycle`.
         rng: returns a random number in [0, 1), for retry jitter.
     """
 
@@ -42,7 +42,7 @@ class LeaseRun(Run):
         self._bad_record = LogThrottle(log, clock)
 
     def _campaign(self) -> None:
-        """Win and serve terms until the run is stopped. An unreadable record is logged and retried."""
+        """Win and serve terms until the life cycle is stopped. An unreadable record is logged and retried."""
         assert self._candidate
         candidate = self._candidate
         self._handle_refusals(outage_of(candidate))
@@ -85,11 +85,11 @@ class LeaseRun(Run):
 
     @property
     def lead(self) -> LeaseTerm | None:
-        """The current term, or None while this run is not the leader."""
+        """The current term, or None while this life cycle is not the leader."""
         return next(iter(self._supervisor.held), None)
 
     def observation(self, name: str) -> Observation | None:
-        """See `Run.observation`."""
+        """See `LifeCycle.observation`."""
         if self._candidate is None:
             return None
         seen = self._candidate.observation(self.lead)
@@ -107,7 +107,7 @@ class LeaseRun(Run):
         lease.resign()
 
     def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
-        """Exit the process if it waits for this run. A background run campaigns again once the job returns."""
+        """Exit the process if it waits for this life cycle. A background one campaigns again once the job returns."""
         if self.foreground:
             self._end_process()
             self._finish()

@@ -23,7 +23,7 @@ from politics.runtime.validation import (
 )
 from politics.settings import choose_store, open_store
 from politics.sharding.balance import shard_lease_name
-from politics.sharding.run import ShardRun, ShardWork
+from politics.sharding.life_cycle import ShardLifeCycle, ShardWork
 from politics.worker.term import Term
 
 METHODS = ("perform", "on_assigned", "on_revoked", "on_event")
@@ -92,7 +92,7 @@ class ShardWorker(Member, Daemon):
     weight: float = 1.0
     time_limit: Duration | None = None
     fast_failover: bool = False
-    _run: ShardRun | None = None
+    _politics_life_cycle: ShardLifeCycle | None = None
     _read_by_constructor = ("servers", "store", "lease_ttl", "fast_failover", "time_limit")
     _read_at_start = ("group", "shards", "weight", "grace", "announce")
 
@@ -125,7 +125,7 @@ class ShardWorker(Member, Daemon):
     @property
     def owned(self) -> tuple[int, ...]:
         """The shards for which this worker holds a valid lease."""
-        return self._run.owned if self._run else ()
+        return self._politics_life_cycle.owned if self._politics_life_cycle else ()
 
     # Hooks for subclasses. All except `on_event` are called on the shard's thread.
 
@@ -153,14 +153,14 @@ class ShardWorker(Member, Daemon):
     def _lease_register(self) -> Register:
         return self._register
 
-    def _make_run(self, work: None) -> ShardRun:
+    def _make_life_cycle(self, work: None) -> ShardLifeCycle:
         job = _blocking(check_job(self, ShardWorker, methods=METHODS))
         for setting in sorted(set(TOKEN_WORKER_ONLY).intersection(dir(self))):
             warn_ignored(self, setting, "a ShardWorker has no such setting")
         # This candidate never campaigns. Its id identifies the worker in lease records and on the network.
         identity = Candidate(self._register, self.group, self.policy)
         announcer = self._make_announcer(identity) if self.announce else None
-        run = ShardRun(
+        life_cycle = ShardLifeCycle(
             self,
             job,
             identity.id,
@@ -172,8 +172,8 @@ class ShardWorker(Member, Daemon):
             limit=self._effective_time_limit,
         )
         if announcer:
-            run.call_when_finished(announcer.leave)
-        return run.closing(self._register, unless=self.store)
+            life_cycle.call_when_finished(announcer.leave)
+        return life_cycle.closing(self._register, unless=self.store)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} group={self.group!r} shards={self.shards}>"

@@ -2,7 +2,7 @@
 
 An item is a bucket of a `StaticQueueWorker` or an entry read by a `feed`. The leader runs a *coordinator*. Every worker
 runs a *consumer*, which renews a *session* with the coordinator. The lease record holds the coordinator's address, so
-no multicast is needed. Start reading at `static_queue`, then `run`, `coordinator` and `consumer`.
+no multicast is needed. Start reading at `static_queue`, then `life_cycle`, `coordinator` and `consumer`.
 
 **No two consumers ever hold the same item.** These rules guarantee it; the module in brackets implements each one.
 

@@ -18,13 +18,13 @@ from unittest.mock import patch
 from election import BadStoreURL, StoreUnavailable
 from election.runtime.overrides import override_machine
 from election.testing import FaultyRegister, FaultyStore
-from politics.runtime import run as runs
 from politics.runtime.daemon import Daemon
+from politics.runtime.life_cycle import started_life_cycles, stop_life_cycles
 from politics.runtime.outcome import Ending, Outcome
 from politics.runtime.supervisor import JobSupervisor
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
-from politics.sharing.run import SharedRun
+from politics.sharing.life_cycle import SharedLifeCycle
 from politics.testing.loops import ClockLoop
 from politics.testing.network import InProcessNetwork
 from politics.testing.turns import TurnLock, TurnThread, WorkerClock
@@ -149,11 +149,11 @@ class Rehearsal:
         random.seed(0)
         self._patches.enter_context(override_machine(RehearsalMachine(self.clock, self.store), applies=self._applies))
         self._patches.enter_context(
-            patch.object(SharedRun, "network", staticmethod(functools.partial(InProcessNetwork, {}, self.clock)))
+            patch.object(SharedLifeCycle, "network", staticmethod(functools.partial(InProcessNetwork, {}, self.clock)))
         )
         for worker_class in (GroupWorker, ShardWorker, Scheduler):
             self._patches.enter_context(
-                patch.object(worker_class, "_start_run", self._controlled(worker_class._start_run))
+                patch.object(worker_class, "_start_life_cycle", self._controlled(worker_class._start_life_cycle))
             )
         self._patches.enter_context(patch.object(JobSupervisor, "call", self._noting_errors(JobSupervisor.call)))
         return self
@@ -162,8 +162,12 @@ class Rehearsal:
         with self._patches:
             self.store.heal()
             self.clock.resume()
-            started = [run for run in runs.started_runs() if getattr(run.thread, "clock", None) is self.clock]
-            runs.stop_runs(started, "the test is over")
+            started = [
+                life_cycle
+                for life_cycle in started_life_cycles()
+                if getattr(life_cycle.thread, "clock", None) is self.clock
+            ]
+            stop_life_cycles(started, "the test is over")
             self.clock.close()
         if error_type is None:
             self.clock.raise_job_error()
@@ -182,31 +186,31 @@ class Rehearsal:
     def _applies(self) -> bool:
         return threading.current_thread() not in self._existing_threads
 
-    def _controlled(self, start_run: Callable[..., Any]) -> Callable[..., Any]:
-        """Wrap a worker class's `_start_run`."""
+    def _controlled(self, start: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap a worker class's `_start_life_cycle`."""
 
         def controlled(worker: Any, *args: Any, **options: Any) -> Any:
             return (
-                self._start_controlled(start_run, worker, *args, **options)
+                self._start_controlled(start, worker, *args, **options)
                 if self._applies()
-                else start_run(worker, *args, **options)
+                else start(worker, *args, **options)
             )
 
         return controlled
 
     def _start_controlled(
         self,
-        start_run: Callable[..., Any],
+        start: Callable[..., Any],
         worker: Any,
         work: Any,
         finished: Callable[[], None] | None,
         foreground: bool = False,
     ) -> Any:
-        """Start a worker's run under the control of this test.
+        """Start a worker's life cycle under the control of this test.
 
         Raises:
             BadStoreURL: the worker has a real store, for example because it was created before the test.
-            RuntimeError: the run would block until a signal arrives.
+            RuntimeError: the life cycle would block until a signal arrives.
         """
         if foreground:
             raise RuntimeError(f"{worker!r} would block until a signal arrives. In a test, call start()")
@@ -216,6 +220,6 @@ class Rehearsal:
         self.clock.starting = worker
         worker.announce = False
         try:
-            return start_run(worker, work, finished)
+            return start(worker, work, finished)
         finally:
             self.clock.starting = None

@@ -1,4 +1,4 @@
-"""`TokenRun`: plans the first iteration, runs the iterations that are due while it leads, and releases the lease."""
+"""`TokenLifeCycle`: plans the first iteration, runs those that are due while it leads, and releases the lease."""
 
 import logging
 from collections.abc import Callable, Mapping
@@ -16,7 +16,7 @@ from election.term import Note
 from politics.peers.peer import Peer
 from politics.runtime.error_text import safe_repr
 from politics.runtime.outcome import classify, classify_before_job
-from politics.runtime.single_lease import LeaseRun
+from politics.runtime.single_lease import LeaseLifeCycle
 from politics.runtime.user_code import user_code
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import Retry, read_on_error
@@ -38,7 +38,7 @@ ITERATION_OVER_REASON = "the slot is over"
 
 
 class Worker(Protocol):
-    """The settings and hooks that a run needs from its `TokenWorker`."""
+    """The settings and hooks that a life cycle needs from its `TokenWorker`."""
 
     group: str
     iteration_length: Duration
@@ -70,8 +70,8 @@ class Announcer(Protocol):
     def peers(self) -> tuple[Peer, ...]: ...
 
 
-class TokenRun(LeaseRun):
-    """The run of a `TokenWorker`. One thread campaigns and calls the job and the hooks, so they need no locks.
+class TokenLifeCycle(LeaseLifeCycle):
+    """The life cycle of a `TokenWorker`. One thread campaigns and calls the job and the hooks, so they need no locks.
 
     Args:
         worker: provides the settings and hooks.

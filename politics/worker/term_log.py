@@ -8,7 +8,7 @@ import logging
 from election import Event
 from election.events import EventKind
 from election.record import Record, State
-from politics.runtime.run import Run, print_if_no_logging
+from politics.runtime.life_cycle import LifeCycle, print_if_no_logging
 from politics.worker.agenda import Agenda
 from politics.worker.term import Term
 
@@ -36,7 +36,7 @@ class TermLog:
         """The other leader that the log names last."""
         self._has_warned_of_unit = False
 
-    def elected(self, run: Run, term: Term) -> None:
+    def elected(self, life_cycle: LifeCycle, term: Term) -> None:
         """Log the start of a term."""
         is_routine = self._has_led and not self._agenda.keeps_lease
         self._has_led = True
@@ -44,7 +44,7 @@ class TermLog:
         event = Event(EventKind.ELECTED, self._group, term.fence, **term.event_fields)
         message = f"elected leader (fence {term.fence}, {term.label})"
         log.log(logging.DEBUG if is_routine else logging.INFO, "%s: %s", self._group, message, extra=event.fields)
-        print_if_no_logging(run, message)
+        print_if_no_logging(life_cycle, message)
 
     def ended(self, term: Term, seconds: float, reason: str, *, is_routine: bool) -> None:
         """Log the end of a term. `is_routine`: it has ended only because its iteration is over."""

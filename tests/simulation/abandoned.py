@@ -5,7 +5,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Any
 
-import politics.sharing.run
+import politics.sharing.life_cycle
 from politics import Term
 from politics.sharing.agenda import ItemAgenda
 from politics.sharing.assignment_table import FENCES_PER_LEADER
@@ -83,7 +83,7 @@ CAUGHT = (
         "crashes",
         "a bucket is reassigned however many workers it kills",
         10_000,
-        ((politics.sharing.run, "MAX_CRASHES", math.inf),),
+        ((politics.sharing.life_cycle, "MAX_CRASHES", math.inf),),
         DEADLY_FAULTS,
         world=DeadlyBucketWorld,
         seconds=30.0,

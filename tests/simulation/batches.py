@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from unittest.mock import patch
 
 import politics.sharing.consumer
-import politics.sharing.run
+import politics.sharing.life_cycle
 from politics.sharing.consumer import Consumer
 from tests.simulation.sharing import SharingWorld
 
@@ -25,7 +25,7 @@ class BatchWorld(SharingWorld):
         many = functools.partial(Consumer, max_batch=BATCH_SIZE)
         with (
             super()._patched(),
-            patch.object(politics.sharing.run, "Consumer", many),
+            patch.object(politics.sharing.life_cycle, "Consumer", many),
             patch.object(politics.sharing.consumer, "next_batch_size", lambda _done, _seconds, most: most),
             patch.object(politics.sharing.consumer, "BATCH_TARGET_SECONDS", 0.3),
         ):

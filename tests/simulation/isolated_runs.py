@@ -61,7 +61,7 @@ class Run:
 
 
 class IsolatingWorker(Worker):
-    """Keeps a `Run` in step with the lease, as `IsolatedRun` does."""
+    """Keeps a `LifeCycle` in step with the lease, as `IsolatedRun` does."""
 
     def perform(self, term: Term) -> None:
         world = threads.world()

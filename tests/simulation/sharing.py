@@ -18,7 +18,7 @@ import politics.sharing.connections
 import politics.sharing.consumer
 import politics.sharing.coordinator
 import politics.sharing.item_term
-import politics.sharing.run
+import politics.sharing.life_cycle
 from election import Event
 from election.events import EventKind
 from politics import StaticQueueWorker

@@ -28,7 +28,7 @@ import election.removal
 import election.renewer
 import election.runtime.overrides
 import election.term
-import politics.runtime.run
+import politics.runtime.life_cycle
 import politics.runtime.time_limits
 import politics.runtime.user_code
 import politics.worker.iteration
@@ -193,7 +193,7 @@ class World:
         logging.disable(logging.CRITICAL)
         with contextlib.ExitStack() as stack:
             product = (election.term, election.poller, election.renewer)
-            working = politics.runtime.run, politics.worker.iteration, politics.runtime.time_limits
+            working = politics.runtime.life_cycle, politics.worker.iteration, politics.runtime.time_limits
             for module in (*product, election.candidate, election.clock, election.runtime.overrides, *working):
                 stack.enter_context(patch.object(module, "threading", Threading()))
             for module in (election.candidate, election.cell):
@@ -273,7 +273,7 @@ class World:
             worker._clock, worker._jitter_source = clock, chance
             worker._candidate = Candidate(link, "job", worker.policy, clock=clock, renew_with=renew_with, rng=chance)
             self.prepare(process, worker)
-            worker._start_run(None, lambda: None)
+            worker._start_life_cycle(None, lambda: None)
             # A second lease, which is renewed together with the first.
             side = Candidate(link, "side", worker.policy, clock=clock, renew_with=renew_with, rng=chance)
             Thread(self.hold, (side,)).start()
@@ -364,8 +364,8 @@ class World:
                 self.fork(process)
             case "stop":
                 with self.as_process(process):
-                    assert worker._run
-                    worker._run.ask_to_stop("asked to stop")
+                    assert worker._politics_life_cycle
+                    worker._politics_life_cycle.ask_to_stop("asked to stop")
                 self.workers.remove((process, worker))
                 self.after(fault.seconds, process.die)
                 self.after(fault.seconds, self.start_worker)

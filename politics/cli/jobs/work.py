@@ -19,7 +19,7 @@ from politics.cli.logs import LogLevel, application_logging
 from politics.cli.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
 from politics.cli.options import LogJsonOption
 from politics.cli.run import LogLevelOption, reporting_user_errors
-from politics.runtime.daemon import RunFactory, process
+from politics.runtime.daemon import LifeCycleFactory, process
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs import BadJob, Jobs, JobWorker
@@ -101,7 +101,7 @@ def work(
     metrics = None if metrics_port is None else _new_metrics()
     if metrics:
         worker.on_end = lambda result: metrics.see(*result)
-    begin: RunFactory = functools.partial(worker.begin, foreground=True)
+    begin: LifeCycleFactory = functools.partial(worker.begin, foreground=True)
     healthy: Callable[[], bool] = lambda: worker.running  # noqa: E731
     with contextlib.ExitStack() as stack:
         if processes:

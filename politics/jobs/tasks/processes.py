@@ -16,8 +16,8 @@ from election.clock import SystemClock
 from election.retries import backoff
 from politics.runtime.daemon import EXIT_TIMED_OUT
 from politics.runtime.error_text import describe_exit
+from politics.runtime.life_cycle import LifeCycle
 from politics.runtime.process_tree import TERMINATE_SECONDS, can_list_children
-from politics.runtime.run import Run
 
 log = logging.getLogger("politics")
 
@@ -29,7 +29,7 @@ STARTUP_SECONDS = 10.0
 """A process that runs for this long has started successfully, which resets the restart backoff."""
 
 
-class WorkerProcesses(Run):
+class WorkerProcesses(LifeCycle):
     """Keeps `count` copies of a command running.
 
     They are spawned rather than forked, so that they inherit no connections or locks. Each has its own process group,

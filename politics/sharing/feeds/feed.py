@@ -28,7 +28,7 @@ from election.stores import address_of
 from election.term import Note
 from election.validation import check_number
 from politics.leading.leader_loop import LeaderLoop, Options
-from politics.runtime.run import stop_runs
+from politics.runtime.life_cycle import stop_life_cycles
 from politics.settings import find_store
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
@@ -98,7 +98,7 @@ class Feed:
     def __exit__(
         self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
     ) -> None:
-        stop_runs([self._leader_loop], "the block was left")
+        stop_life_cycles([self._leader_loop], "the block was left")
         self._network.close()
         if self._register is not self._store:  # never close a store that the caller passed in
             self._register.close()

@@ -59,12 +59,12 @@ class Loop(Daemon):
             rehearsed = True
 
         job.clock.starting = self
-        self._run = Rehearsed(
+        self._politics_life_cycle = Rehearsed(
             NAME, lambda term: job.run_continuously(store, term), lease_ttl=LEASE_SECONDS, time_limit=time_limit
         )
 
     def start(self):
-        self._run.begin(lambda: None)
+        self._politics_life_cycle.begin(lambda: None)
 
 
 def make_worker(kind, job, store, time_limit):

@@ -559,9 +559,12 @@ def test_running_job_finishes_when_another_thread_fails(
 
     @jobs.task
     def long() -> int:
-        assert worker._run
-        until(lambda: worker._run and worker._run.failure, "the failure of the other thread")
-        worker._run.thread.join(0.5)  # longer than the grace period
+        assert worker._politics_life_cycle
+        until(
+            lambda: worker._politics_life_cycle and worker._politics_life_cycle.failure,
+            "the failure of the other thread",
+        )
+        worker._politics_life_cycle.thread.join(0.5)  # longer than the grace period
         return current_job().attempt
 
     receipt = long.later()

@@ -117,7 +117,9 @@ def test_repeated_failures_back_off(old_store: str) -> None:
 
     class Clock(SystemClock):
         def wait(self, event: threading.Event, seconds: float) -> bool:
-            if worker._run and event is worker._run._stop:  # as opposed to the next poll
+            if (
+                worker._politics_life_cycle and event is worker._politics_life_cycle._stop
+            ):  # as opposed to the next poll
                 pauses.append(round(seconds, 3))
             return super().wait(event, min(seconds, 0.01))
 
@@ -381,8 +383,8 @@ def test_job_can_stop_its_worker(stage: Stage) -> None:
         seen.extend((term.lost.is_set(), term.valid))
 
     worker.start(work)
-    assert worker._run is not None
-    worker._run.thread.join(DEADLINE)
+    assert worker._politics_life_cycle is not None
+    worker._politics_life_cycle.thread.join(DEADLINE)
     assert seen == [True, True]
     stage.thread()
     assert not stage.wait("elected", who=stage.threads[-1].name)["t"] < stage.wait("lost", who=worker.name)["t"]
@@ -396,15 +398,15 @@ def test_job_does_not_start_if_stopped_during_the_election() -> None:
 
     def stop(method: str) -> None:
         if method == "swap" and next(swaps, "") == "the takeover":
-            assert worker._run
-            worker._run.ask_to_stop("the first reason")
+            assert worker._politics_life_cycle
+            worker._politics_life_cycle.ask_to_stop("the first reason")
             worker.stop()
 
     link.after = stop
     worker.start(worked.append)
-    assert worker._run is not None
-    worker._run.thread.join(DEADLINE)
-    assert not worker._run.thread.is_alive()
+    assert worker._politics_life_cycle is not None
+    worker._politics_life_cycle.thread.join(DEADLINE)
+    assert not worker._politics_life_cycle.thread.is_alive()
     assert not worked
     assert [event.reason for event in events if event.kind is EventKind.ENDED] == ["the first reason"]
 
@@ -420,10 +422,10 @@ def test_store_bug_stops_the_worker_immediately(caplog: pytest.LogCaptureFixture
         link.after = mistaken
 
     worker.start(work)
-    assert worker._run is not None
-    worker._run.thread.join(DEADLINE)
+    assert worker._politics_life_cycle is not None
+    worker._politics_life_cycle.thread.join(DEADLINE)
     assert not worker.running
-    assert isinstance(worker._run.failure, ValueError)
+    assert isinstance(worker._politics_life_cycle.failure, ValueError)
     assert "did not stop in time" not in caplog.text
 
 
@@ -494,8 +496,8 @@ def test_lone_worker_starts_each_slot_without_delay() -> None:
         waits = 0
 
         def wait(self, event: threading.Event, seconds: float) -> bool:
-            run = worker._run
-            self.waits += run is not None and event is run._stop
+            life_cycle = worker._politics_life_cycle
+            self.waits += life_cycle is not None and event is life_cycle._stop
             return super().wait(event, seconds)
 
     waits: list[int] = []

@@ -103,7 +103,7 @@ def test_unpickled_worker_is_not_reported(caplog):
 def test_worker_durations_accept_timedelta(base):
     worker = subclass(base, lease_ttl=timedelta(seconds=30), time_limit=timedelta(hours=1))(grace=timedelta(minutes=1))
     worker.start()
-    assert (worker.policy.ttl, worker._effective_time_limit, worker._run.grace) == (30, 3600, 60)
+    assert (worker.policy.ttl, worker._effective_time_limit, worker._politics_life_cycle.grace) == (30, 3600, 60)
 
 
 def test_schedule_durations_accept_timedelta():

@@ -17,8 +17,8 @@ from election.stores.memory import MemoryRegister
 from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker, lead
 from politics.leading import leader_loop
 from politics.leading.while_leading import WhileLeading
+from politics.runtime.life_cycle import LifeCycle
 from politics.runtime.outcome import TIME_LIMIT_EXCEEDED
-from politics.runtime.run import Run
 from politics.runtime.time_limits import Limits, StopReason, WatchedCall, describe_stack
 from politics.sharding.shard_worker import ShardOptions
 from politics.testing import TwoWorkers, WorkerClock
@@ -54,14 +54,14 @@ def test_suspended_host_warns_once_and_keeps_the_grace_period() -> None:
 def test_time_limit_applies_again_after_a_failed_thread_start(
     fake_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    add_thread, errors, events = Run._add_thread, [RuntimeError("can't start new thread")], list[Event]()
+    add_thread, errors, events = LifeCycle._add_thread, [RuntimeError("can't start new thread")], list[Event]()
 
     def fail_once(*args: Any) -> threading.Thread:
         if errors:
             raise errors.pop()
         return add_thread(*args)
 
-    monkeypatch.setattr(Run, "_add_thread", fail_once)
+    monkeypatch.setattr(LifeCycle, "_add_thread", fail_once)
     TokenWorker(group="job", time_limit=5, on_event=events.append).start(lambda term: (term.lost.wait(), term.check()))
     fake_clock.advance(100)
     assert not errors
@@ -312,7 +312,7 @@ def test_stop_does_not_wait_for_an_abandoned_job() -> None:
     over, options = threading.Event(), {"store": "memory://overtime", "announce": False}
     worker = TokenWorker(group="given up", time_limit=0.1, grace=0.1, **options)
     worker.start(lambda _term: over.wait(60))
-    until(lambda: worker._run and worker._run.hangs)
+    until(lambda: worker._politics_life_cycle and worker._politics_life_cycle.hangs)
     worker.stop(grace=600)
     assert worker.running
     over.set()

@@ -17,7 +17,7 @@ from election.clock import SystemClock
 from election.testing import FaultyStore
 from politics import ShardWorker, Term
 from politics.runtime import multi_lease as lease_pool
-from politics.sharding import run as pool
+from politics.sharding import life_cycle
 from tests.support.commands import politics
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE, until
@@ -142,8 +142,8 @@ def test_surplus_members_stand_by(make: Make) -> None:
 
 def test_uncertain_shard_is_taken_as_soon_as_it_is_released() -> None:
     store = open_register(f"memory://{uuid.uuid4().hex}")
-    with patch.object(pool.ShardRun, "begin", lambda run, _finished: run):  # the test polls instead of a thread
-        member = Indexer(store=store, shards=1, lease_ttl=600.0)._start_run(None, lambda: None)
+    with patch.object(life_cycle.ShardLifeCycle, "begin", lambda self, *_: self):  # the test polls instead of a thread
+        member = Indexer(store=store, shards=1, lease_ttl=600.0)._start_life_cycle(None, lambda: None)
     (kept,) = member._stores
 
     def poll() -> tuple[int, ...]:
@@ -195,7 +195,7 @@ def test_failed_job_is_restarted_and_emits_events(make: Make, caplog: pytest.Log
             raise ValueError("a bad shard")
         term.lost.wait()
 
-    with patch.object(pool, "FIRST_RETRY_SECONDS", 0.01), patch.object(Indexer, "on_assigned", lambda *_: 1 / 0):
+    with patch.object(life_cycle, "FIRST_RETRY_SECONDS", 0.01), patch.object(Indexer, "on_assigned", lambda *_: 1 / 0):
         member = make(work, on_event=events.append)
         until(lambda: member.calls.count(("begun", 5)) == 4, "the fourth try")
     failures_seen = [event for event in events if event.kind == "slot_failed"]

@@ -17,7 +17,7 @@ from election.testing import Fault
 from politics import Group, Retry, ShardWorker, StaticQueueWorker, Term, TokenWorker, run_history
 from politics.runtime import user_code
 from politics.testing import Rehearsal, TwoWorkers, WorkerClock
-from politics.worker.campaign import Announcer, TokenRun
+from politics.worker.campaign import Announcer, TokenLifeCycle
 from politics.worker.priority import BID
 from tests.support.observed_worker import GROUP, ObservedWorker, fail, wait_until_stopped
 
@@ -128,10 +128,10 @@ def test_job_that_exits_stops_the_worker(fake_clock):
 def test_on_elected_that_exits_counts_as_an_attempt(fake_clock, fake_store):
     first = ObservedWorker()
     first.on_elected = lambda _term: sys.exit(3)
-    run = first.begin()._run
+    life_cycle = first.begin()._politics_life_cycle
     fake_clock.advance(1)
     assert (first.running, first.terms) == (False, [])
-    assert isinstance(run.failure, SystemExit)
+    assert isinstance(life_cycle.failure, SystemExit)
     assert [run.outcome for run in run_history(GROUP, store=fake_store.link())] == ["failed"]
     second = ObservedWorker().begin()
     fake_clock.advance(3)
@@ -157,7 +157,7 @@ def announce(worker, peers=()):
     """Give a worker that has not had a turn yet a stand-in for mDNS, which is off on a fake clock."""
     announcer = create_autospec(Announcer, instance=True)
     announcer.peers.return_value = peers
-    worker._run.announcer = announcer
+    worker._politics_life_cycle.announcer = announcer
     return announcer
 
 
@@ -389,7 +389,7 @@ def test_bid_of_a_stopped_worker_delays_a_takeover_by_half_an_iteration_at_most(
     released_at = fake_clock.now()
     for _ in range(100):
         fake_clock.advance(0.01)
-        worker._run._candidate.nudge()  # so that the time of its next poll does not matter
+        worker._politics_life_cycle._candidate.nudge()  # so that the time of its next poll does not matter
     assert worker.started_at[0] - released_at == pytest.approx(0.3, abs=0.05)
 
 
@@ -448,7 +448,7 @@ def test_scheduled_job_yields_once_to_a_standby_that_it_has_seen_leading(fake_cl
 
 @pytest.mark.parametrize("on_error", ["done", "retry"])
 def test_leader_that_only_hands_out_work_is_not_blamed_for_it(fake_clock, logged, monkeypatch, on_error):
-    monkeypatch.setattr(TokenRun, "delegates_work", True)
+    monkeypatch.setattr(TokenLifeCycle, "delegates_work", True)
     worker = ObservedWorker(sticky=True, on_error=on_error).begin(fail)
     fake_clock.advance(41)
     assert (worker.iterations, logged("ended")) == ([1, 2, 3, 4, 5], [])

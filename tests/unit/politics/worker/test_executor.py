@@ -125,10 +125,10 @@ def test_abandoned_job_is_reported_once_while_it_still_runs(
 def test_abandoned_bucket_is_reported_although_it_has_no_history(fake_clock, logged):
     worker = StaticQueueWorker(group="analyzer", buckets=1, time_limit=1, grace=1)
     worker.start(lambda _bucket, _term: fake_clock.advance(5))
-    run = worker._run
+    life_cycle = worker._politics_life_cycle
     fake_clock.advance(4)
     assert len(logged("bucket_failed")) == 1
-    assert not isinstance(run.failure, Exception)
+    assert not isinstance(life_cycle.failure, Exception)
 
 
 def test_first_exit_of_on_event_is_kept():

@@ -15,7 +15,7 @@ from election.events import EventKind
 from politics import Scheduler, StaticQueueWorker, Term, TokenWorker
 from politics.leading.async_lead import AsyncTerm, work_while_leading
 from politics.leading.leader_loop import LeaderLoop
-from politics.runtime.run import stop_runs
+from politics.runtime.life_cycle import stop_life_cycles
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.yielding import failure_backoff, should_yield
 from tests.support.waiting import until
@@ -93,7 +93,7 @@ def test_leader_loop_backs_off_when_it_loses_another_lease() -> None:
 
     standing = LeaderLoop("failing", fail, **options).begin()
     until(lambda: len(terms) >= 5)
-    stop_runs([standing], "the test is over")
+    stop_life_cycles([standing], "the test is over")
     assert terms[4] - terms[0] >= least
     terms.clear()
     asyncio.run(work())

@@ -1,7 +1,7 @@
-"""`Run`: one execution of a worker, from start to stop, with its threads. Its `JobSupervisor` runs the jobs.
+"""`LifeCycle`: a worker from its start to its stop, with its threads. Its `JobSupervisor` runs the jobs.
 
-All threads are daemon threads. At interpreter exit, every run is stopped gracefully so that its leases are released. A
-job that outlasts its grace period dies with the process.
+All threads are daemon threads. At interpreter exit, every life cycle is stopped gracefully so that its leases are
+released. A job that outlasts its grace period dies with the process.
 
 The threads that a debugger shows:
 
@@ -51,49 +51,49 @@ from politics.runtime.time_limits import Stoppable, StopReason
 from politics.runtime.user_code import add_error_hint, main_thread_ended, user_code
 
 log = logging.getLogger("politics")
-contain_handler_errors(["politics", "election"])  # a worker may log before its run begins
+contain_handler_errors(["politics", "election"])  # a worker may log before its life cycle begins
 
 EXIT_TIMED_OUT = 124
 """The exit status when a job did not return in time. `timeout` and `politics lock` use the same one."""
 MAX_UNWIND_SECONDS = 10.0
 """With `finish_on_stop`, the longest wait for a job that used up its grace period and was then interrupted."""
 MAX_LOGIN_SECONDS = 60.0
-"""The longest wait for a refused run to end. The store's timeouts normally end its last login much sooner."""
+"""The longest wait for a refused life cycle to end. The store's timeouts normally end its last login much sooner."""
 
 
 class EventLoop(Protocol):
-    """What a run needs from the shared event loop."""
+    """What a life cycle needs from the shared event loop."""
 
     thread: threading.Thread
 
-    def leave(self, run: "Run") -> None: ...
+    def leave(self, life_cycle: "LifeCycle") -> None: ...
 
     def join(self) -> None: ...
 
 
-class Run:
-    """Base class for a worker's background activity. A worker creates a new run each time it starts.
+class LifeCycle:
+    """Base class for a worker's background activity. A worker creates a new life cycle each time it starts.
 
-    A subclass implements `_main`, and may add threads. An exception on any of them stops the run, and `process`
-    re-raises it. A forked child has none of the threads, so the run is not `alive` there.
+    A subclass implements `_main`, and may add threads. An exception on any of them stops the life cycle, and `process`
+    re-raises it. A forked child has none of the threads, so the life cycle is not `alive` there.
 
     Args:
-        group: the run's name in logs.
+        group: the life cycle's name in logs.
         grace: seconds that the job may take to return after it is asked to stop.
         clock: the clock to wait on.
-        resign: releases one of the run's leases.
+        resign: releases one of the life cycle's leases.
     """
 
     kind = "worker"
-    """What logs call this run."""
+    """What logs call this life cycle."""
     rehearsed = False
-    """Whether `politics.testing` may control this run's threads."""
+    """Whether `politics.testing` may control this life cycle's threads."""
     finish_on_stop = False
     """Whether `shut_down` lets running jobs finish. The subclass must run them inside `finishing`."""
     can_isolate = False
     """Whether its kind of worker has the setting `isolate_runs`."""
     manages_children = False
-    """Whether `give_up` terminates the run's child processes itself."""
+    """Whether `give_up` terminates the life cycle's child processes itself."""
 
     def __init__(
         self,
@@ -105,9 +105,9 @@ class Run:
         self.group = group
         self.grace = grace
         self.failure: BaseException | None = None
-        """The exception that stopped the run, such as the job's `SystemExit`."""
+        """The exception that stopped the life cycle, such as the job's `SystemExit`."""
         self.foreground = False
-        """Whether `process` blocks on this run, so that the process exits with it. Set it before `begin`."""
+        """Whether `process` blocks on this life cycle, so that the process exits with it. Set it before `begin`."""
         self.unattended = False
         """Whether nobody would receive `failure`, so that a store's refusal is retried. Set it before `begin`.
 
@@ -118,7 +118,7 @@ class Run:
         """Whether it has been `refused` since the application last started it."""
         self._suspended_when_refused = list[tuple[Callable[[], object], Callable[[], object]]]()
         self.loop: EventLoop | None = None
-        """The shared event loop, if this run has async jobs."""
+        """The shared event loop, if this life cycle has async jobs."""
         self._early_exit_deadline = -math.inf
         """If the interpreter exits before this time, the script probably forgot to wait."""
         self._clock = clock
@@ -139,29 +139,29 @@ class Run:
             can_isolate=self.can_isolate,
         )
         self._new_thread = new_thread if self.rehearsed else _daemon_thread
-        self.thread = self._new_thread(self._run, f"politics-{group}")
+        self.thread = self._new_thread(self._thread_main, f"politics-{group}")
 
     def call_when_finished(self, callback: Callable[[], object]) -> None:
-        """Register a callback for the end of the run. Callbacks run once, in the order of registration."""
+        """Register a callback for the end of the life cycle. Callbacks run once, in the order of registration."""
         self._finish_callbacks.append(callback)
 
     def closing(self, register: Register, *, unless: object) -> Self:
-        """Close `register` at the end of the run, unless it is the store that the application passed in."""
+        """Close `register` at the end of the life cycle, unless it is the store that the application passed in."""
         if register is not unless:  # the application's own register may have other users
             self.call_when_finished(register.close)
         return self
 
     def begin(self, finished: Callable[[], object] = lambda: None) -> Self:
-        """Start the run's thread and return the run. `finished` is called at the end."""
+        """Start the life cycle's thread and return the life cycle. `finished` is called at the end."""
         self.call_when_finished(finished)
         contain_handler_errors()
         enable_loggers()
         _register_exit_handler()
         warn_if_uwsgi_will_fork()
         _started[self] = None
-        if self.foreground:  # the script does wait, so no run needs the early-exit warning
-            for run in started_runs():
-                run._early_exit_deadline = -math.inf
+        if self.foreground:  # the script does wait, so no life cycle needs the early-exit warning
+            for life_cycle in started_life_cycles():
+                life_cycle._early_exit_deadline = -math.inf
         elif is_called_by_script():
             self._early_exit_deadline = self._clock.now() + 1
         try:
@@ -173,25 +173,25 @@ class Run:
 
     @property
     def alive(self) -> bool:
-        """Whether the run's thread is alive. An abandoned job may outlive it."""
+        """Whether the life cycle's thread is alive. An abandoned job may outlive it."""
         return self.thread.is_alive() and not self._forked()
 
     @property
     def refused(self) -> bool:
-        """Whether the run is waiting for a store that has refused it from the start, e.g. for a wrong password."""
+        """Whether it is waiting for a store that has refused it from the start, e.g. for a wrong password."""
         return self._refusing_servers > 0
 
     @property
     def hangs(self) -> bool:
-        """Whether the run's thread is stuck in an abandoned job, so that waiting for it is pointless."""
+        """Whether the life cycle's thread is stuck in an abandoned job, so that waiting for it is pointless."""
         return self.thread in self._supervisor.stuck_threads
 
     def observation(self, name: str) -> Observation | None:
-        """Return what this run knows about its lease `name`, or None before the first poll. Thread-safe; no I/O."""
+        """Return what is known about the lease `name`, or None before the first poll. Thread-safe; no I/O."""
         return None
 
     def is_inside(self) -> bool:
-        """Return whether the caller is on one of the run's threads, i.e. in a job or a hook."""
+        """Return whether the caller is on one of the life cycle's threads, i.e. in a job or a hook."""
         current = threading.current_thread()
         return current in (self.thread, self.loop and self.loop.thread) or current in self._threads
 
@@ -245,10 +245,10 @@ class Run:
         self.failure = self.failure or SystemExit(EXIT_TIMED_OUT)
         self.ask_to_stop(f"the {self.kind} ends")
 
-    # A store that refuses the run.
+    # A store that refuses the life cycle.
 
     def _handle_refusals(self, outage: OutageTracker) -> None:
-        """Have `outage` retry a refusal if this run is `unattended`, and otherwise raise it."""
+        """Have `outage` retry a refusal if this life cycle is `unattended`, and otherwise raise it."""
         outage.retry_refusals(self._on_refusal if self.unattended else None)
 
     def _suspend_when_refused(self, suspend: Callable[[], object], resume: Callable[[], object]) -> None:
@@ -256,7 +256,7 @@ class Run:
         self._suspended_when_refused.append((suspend, resume))
 
     def _on_refusal(self, begins: bool) -> None:
-        """Count a server that begins or ceases to refuse this run."""
+        """Count a server that begins or ceases to refuse this life cycle."""
         refused_before = self.refused
         self.was_refused = True
         self._refusing_servers += 1 if begins else -1
@@ -268,9 +268,9 @@ class Run:
             else:
                 resume()
 
-    # Called on the run's thread.
+    # Called on the life cycle's thread.
 
-    def _run(self) -> None:
+    def _thread_main(self) -> None:
         _guard(self, self._main)
         self._wait_for_work()
         self.failure = self.failure or self._supervisor.failure
@@ -303,28 +303,28 @@ class Run:
             self._wake.clear()
 
     def _end(self) -> None:
-        """Release the run's resources after its jobs have returned."""
+        """Release the life cycle's resources after its jobs have returned."""
         log.info("%s: stopped", self.group)
 
     def _finish(self) -> None:
         callbacks = self._finish_callbacks
-        self._finish_callbacks = []  # a run with an abandoned job finishes twice
+        self._finish_callbacks = []  # a life cycle with an abandoned job finishes twice
         for callback in callbacks:
             callback()
 
-    # Called on any of the run's threads.
+    # Called on any of the life cycle's threads.
 
     def _add_thread(self, target: Callable[[], object], name: str) -> threading.Thread:
-        """Start another thread. An exception on it stops the run."""
+        """Start another thread. An exception on it stops the life cycle."""
 
-        def run() -> None:
+        def guarded() -> None:
             try:
                 _guard(self, target)
             finally:
                 self._threads.discard(thread)
                 self._wake.set()
 
-        thread = self._new_thread(run, name)
+        thread = self._new_thread(guarded, name)
         self._threads.add(thread)
         try:
             thread.start()
@@ -351,9 +351,9 @@ class Run:
             log.log(level, text, self.group, self.kind, safe_repr(exc), exc_info=exc)
 
 
-_started: weakref.WeakKeyDictionary[Run, None] = weakref.WeakKeyDictionary()
-_given_up = weakref.WeakSet[Run]()
-_printed = weakref.WeakSet[Run]()
+_started: weakref.WeakKeyDictionary[LifeCycle, None] = weakref.WeakKeyDictionary()
+_given_up = weakref.WeakSet[LifeCycle]()
+_printed = weakref.WeakSet[LifeCycle]()
 _thread_state = threading.local()
 
 
@@ -361,58 +361,63 @@ def _daemon_thread(target: Callable[[], None], name: str) -> threading.Thread:
     return threading.Thread(target=target, name=name, daemon=True)
 
 
-def _guard(run: Run, target: Callable[[], object]) -> None:
-    """Run the body of one of the run's threads. An exception stops the run."""
-    _thread_state.run = run
+def _guard(life_cycle: LifeCycle, target: Callable[[], object]) -> None:
+    """Run the body of one of the life cycle's threads. An exception stops the life cycle."""
+    _thread_state.life_cycle = life_cycle
     with user_code(last=True):
         try:
             target()
         except BaseException as exc:  # noqa: BLE001 - e.g. the job called sys.exit
-            run._fail(exc)
+            life_cycle._fail(exc)
 
 
-def print_if_no_logging(run: Run, text: str) -> None:
-    """Print a foreground run's first status line to stderr, so that a script without logging is not silent."""
-    first = run not in _printed
-    _printed.add(run)
-    if first and run.foreground and not log.hasHandlers() and sys.stderr:
+def print_if_no_logging(life_cycle: LifeCycle, text: str) -> None:
+    """Print a foreground life cycle's first status line to stderr, so that a script without logging is not silent."""
+    first = life_cycle not in _printed
+    _printed.add(life_cycle)
+    if first and life_cycle.foreground and not log.hasHandlers() and sys.stderr:
         with contextlib.suppress(OSError, ValueError):  # stderr is closed, or a broken pipe
-            print(f"{run.group}: {text}. For more, call logging.basicConfig(level=logging.INFO)", file=sys.stderr)
+            print(
+                f"{life_cycle.group}: {text}. For more, call logging.basicConfig(level=logging.INFO)", file=sys.stderr
+            )
 
 
-def started_runs() -> list[Run]:
-    """Return the runs that have started and that `stop_runs` has not yet waited for."""
-    runs = [ref() for ref in _started.keyrefs()]  # iterating directly fails if a run starts meanwhile
-    return [run for run in runs if run]
+def started_life_cycles() -> list[LifeCycle]:
+    """Return the life cycles that have started and that `stop_life_cycles` has not yet waited for."""
+    life_cycles = [ref() for ref in _started.keyrefs()]  # iterating directly fails if a life cycle starts meanwhile
+    return [life_cycle for life_cycle in life_cycles if life_cycle]
 
 
-def current_run() -> Run:
-    """Return the run that this thread belongs to."""
-    run: Run = _thread_state.run
-    return run
+def current_life_cycle() -> LifeCycle:
+    """Return the life cycle that this thread belongs to."""
+    life_cycle: LifeCycle = _thread_state.life_cycle
+    return life_cycle
 
 
-def stop_runs(runs: Iterable[Run], reason: str, grace: float | None = None) -> bool:
-    """Stop runs gracefully and release their leases. Return whether a job is still running.
+def stop_life_cycles(life_cycles: Iterable[LifeCycle], reason: str, grace: float | None = None) -> bool:
+    """Stop life cycles gracefully and release their leases. Return whether a job is still running.
 
-    A run that is stopped from one of its own threads is not waited for.
+    A life cycle that is stopped from one of its own threads is not waited for.
 
     Args:
-        runs: the runs, which may already have finished.
+        life_cycles: the life cycles, which may already have finished.
         reason: the reason for logs and events.
-        grace: the longest wait in seconds (default: each run's own `grace`).
+        grace: the longest wait in seconds (default: each life cycle's own `grace`).
     """
-    return _give_up_all(_stop_and_wait(runs, reason, grace))
+    return _give_up_all(_stop_and_wait(life_cycles, reason, grace))
 
 
-def end_retries(run: Run | None) -> None:
-    """Stop a run that is `refused`. To the application it has stopped already, so its worker may be set up again."""
-    if run and run.refused and not run.is_inside():
-        stop_runs([run], "asked to stop", MAX_LOGIN_SECONDS)
+def end_retries(life_cycle: LifeCycle | None) -> None:
+    """Stop a life cycle that is `refused`.
+
+    To the application it has stopped already, so its worker may be set up again.
+    """
+    if life_cycle and life_cycle.refused and not life_cycle.is_inside():
+        stop_life_cycles([life_cycle], "asked to stop", MAX_LOGIN_SECONDS)
 
 
-def prepare_start(previous: Run | None, subject: object, *, unattended: bool) -> Run | None:
-    """Make sure that a start leaves a worker with only one run. Return the `previous` run if it is to carry on.
+def prepare_start(previous: LifeCycle | None, subject: object, *, unattended: bool) -> LifeCycle | None:
+    """Make sure that a start leaves a worker with only one life cycle. Return the `previous` one if it is to carry on.
 
     An application may restart a worker that it has seen refused, and cannot know that it has recovered meanwhile.
 
@@ -428,70 +433,75 @@ def prepare_start(previous: Run | None, subject: object, *, unattended: bool) ->
     raise RuntimeError(f"{subject!r} is already running")
 
 
-def end_children_at_exit(runs: Iterable[Run], more_children: Callable[[], set[int]] = set) -> None:
+def end_children_at_exit(life_cycles: Iterable[LifeCycle], more_children: Callable[[], set[int]] = set) -> None:
     """Have the child processes of jobs end with this process, if those jobs are still running when it exits.
 
     Args:
-        runs: runs that have been stopped.
+        life_cycles: life cycles that have been stopped.
         more_children: lists processes that the jobs may be using, although their own threads have not started them.
     """
-    unfinished = [run for run in runs if is_unfinished(run) and not run.manages_children]
+    unfinished = [
+        life_cycle for life_cycle in life_cycles if is_unfinished(life_cycle) and not life_cycle.manages_children
+    ]
 
     def list_children() -> set[int]:
         pids = set[int]()
-        for run in filter(is_unfinished, unfinished):
-            pids |= job_children(run) | more_children()
+        for life_cycle in filter(is_unfinished, unfinished):
+            pids |= job_children(life_cycle) | more_children()
         return pids
 
     if unfinished:
-        end_at_exit(", ".join(run.group for run in unfinished), list_children, EXIT_TIMED_OUT)
+        end_at_exit(", ".join(life_cycle.group for life_cycle in unfinished), list_children, EXIT_TIMED_OUT)
 
 
-def _stop_and_wait(runs: Iterable[Run], reason: str, grace: float | None) -> list[Run]:
-    """Ask the runs to stop and wait out their grace periods. Return the runs that were waited for."""
-    alive = [run for run in runs if run.alive]
-    timeouts = [run.shut_down(reason, grace) for run in alive]
+def _stop_and_wait(life_cycles: Iterable[LifeCycle], reason: str, grace: float | None) -> list[LifeCycle]:
+    """Ask the life cycles to stop and wait out their grace periods. Return the life cycles that were waited for."""
+    alive = [life_cycle for life_cycle in life_cycles if life_cycle.alive]
+    timeouts = [life_cycle.shut_down(reason, grace) for life_cycle in alive]
     now = SystemClock().now
     asked_at = now()
-    waited_for = list[Run]()
-    for run, timeout in zip(alive, timeouts, strict=True):
-        if not run.is_inside() and not run.hangs:
-            join_thread(run.thread, max(0.0, asked_at + timeout - now()))
-            waited_for.append(run)
+    waited_for = list[LifeCycle]()
+    for life_cycle, timeout in zip(alive, timeouts, strict=True):
+        if not life_cycle.is_inside() and not life_cycle.hangs:
+            join_thread(life_cycle.thread, max(0.0, asked_at + timeout - now()))
+            waited_for.append(life_cycle)
     return waited_for
 
 
-def _give_up_all(runs: Iterable[Run]) -> bool:
+def _give_up_all(life_cycles: Iterable[LifeCycle]) -> bool:
     timed_out = False
-    for run in runs:
-        timed_out |= run.alive and run.give_up()
-        _started.pop(run, None)  # so that the exit handler does not wait for it again
-        _given_up.add(run)
+    for life_cycle in life_cycles:
+        timed_out |= life_cycle.alive and life_cycle.give_up()
+        _started.pop(life_cycle, None)  # so that the exit handler does not wait for it again
+        _given_up.add(life_cycle)
     return timed_out
 
 
-def is_unfinished(run: Run) -> bool:
+def is_unfinished(life_cycle: LifeCycle) -> bool:
     """Return whether a job is still running, including one whose lease was released."""
-    return not run._forked() and (run._supervisor.running or (run.alive and run._has_running_work()))
+    return not life_cycle._forked() and (
+        life_cycle._supervisor.running or (life_cycle.alive and life_cycle._has_running_work())
+    )
 
 
-def job_children(run: Run) -> set[int]:
-    """Return the child processes that the threads of a run have started."""
-    threads = [run.thread, *tuple(run._threads)]
-    if run.loop:
-        threads.append(run.loop.thread)
+def job_children(life_cycle: LifeCycle) -> set[int]:
+    """Return the child processes that the threads of a life cycle have started."""
+    threads = [life_cycle.thread, *tuple(life_cycle._threads)]
+    if life_cycle.loop:
+        threads.append(life_cycle.loop.thread)
     return (
-        children_of_threads(thread.native_id for thread in threads if thread.is_alive()) | run._supervisor.child_pids()
+        children_of_threads(thread.native_id for thread in threads if thread.is_alive())
+        | life_cycle._supervisor.child_pids()
     )
 
 
 @functools.cache
 def _register_exit_handler() -> None:
     def stop_all() -> None:
-        runs = started_runs()
-        for run in runs:
-            run.warn_at_exit()
-        stop_runs(runs, "the interpreter exits")
-        end_children_at_exit({*runs, *_given_up})
+        life_cycles = started_life_cycles()
+        for life_cycle in life_cycles:
+            life_cycle.warn_at_exit()
+        stop_life_cycles(life_cycles, "the interpreter exits")
+        end_children_at_exit({*life_cycles, *_given_up})
 
     atexit.register(stop_all)

@@ -1,4 +1,4 @@
-"""How a run with several threads ends."""
+"""How a life cycle with several threads ends."""
 
 import contextlib
 import subprocess
@@ -13,11 +13,11 @@ from election.clock import SystemClock
 from election.runtime.greenlets import join_thread
 from election.stores.memory import MemoryRegister
 from politics.runtime.daemon import reject_concurrent_start
-from politics.runtime.run import Run
+from politics.runtime.life_cycle import LifeCycle
 from tests.support.waiting import DEADLINE
 
 
-class TwoWorkers(Run):
+class TwoWorkers(LifeCycle):
     """Runs two jobs. The first one exits, and its thread then stalls."""
 
     def __init__(self) -> None:
@@ -45,19 +45,19 @@ class TwoWorkers(Run):
 
 
 def test_exit_status_is_known_when_the_run_ends() -> None:
-    run = TwoWorkers()
+    life_cycle = TwoWorkers()
     failure: list[BaseException | None] = []
 
     def finished() -> None:
-        failure.append(run.failure)
-        run.ended.set()
+        failure.append(life_cycle.failure)
+        life_cycle.ended.set()
 
-    run.begin(finished)
-    assert run.ended.wait(DEADLINE)
+    life_cycle.begin(finished)
+    assert life_cycle.ended.wait(DEADLINE)
     assert [repr(each) for each in failure] == ["SystemExit(3)"]
 
 
-class Idle(Run):
+class Idle(LifeCycle):
     """Starts a second thread and waits for it."""
 
     def _main(self) -> None:
@@ -76,10 +76,10 @@ def test_run_ends_when_no_thread_can_be_started(monkeypatch: pytest.MonkeyPatch)
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", refuse)
-    run = Idle("idle", 600.0, SystemClock()).begin()
-    run.thread.join(DEADLINE)
-    assert not run.alive
-    assert isinstance(run.failure, RuntimeError)
+    life_cycle = Idle("idle", 600.0, SystemClock()).begin()
+    life_cycle.thread.join(DEADLINE)
+    assert not life_cycle.alive
+    assert isinstance(life_cycle.failure, RuntimeError)
 
 
 @pytest.mark.parametrize(("last", "told"), [("", True), ("raise OSError('address in use')", False)])

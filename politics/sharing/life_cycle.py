@@ -18,8 +18,8 @@ from election.clock import Clock
 from election.events import EventKind, emit_event
 from election.retries import LogThrottle
 from politics.runtime.error_text import shorten
+from politics.runtime.life_cycle import EXIT_TIMED_OUT
 from politics.runtime.outcome import Ending, Outcome
-from politics.runtime.run import EXIT_TIMED_OUT
 from politics.runtime.time_limits import Limits, Stoppable, StopReason
 from politics.sharing.agenda import ItemAgenda
 from politics.sharing.assignment_table import AssignmentTable, ItemOutcome, ReturnedItem, first_fence
@@ -29,7 +29,7 @@ from politics.sharing.coordinator import Coordinator, Endpoint
 from politics.sharing.item_term import ItemTerm, session_timeout_seconds
 from politics.worker.agenda import Agenda, Assignment, format_instant
 from politics.worker.attempts import MAX_CRASHES
-from politics.worker.campaign import TokenRun, Worker, log
+from politics.worker.campaign import TokenLifeCycle, Worker, log
 from politics.worker.cron.schedule import Zone, find_zone, to_datetime, zone_name
 from politics.worker.executor import Work, WorkExecutor, is_done
 from politics.worker.iteration import RunResult, write_metadata
@@ -51,7 +51,7 @@ class BucketFailed(Exception):
 
 
 class BucketWorker(Worker, Protocol):
-    """The settings that a run reads from its `StaticQueueWorker`."""
+    """The settings that a life cycle reads from its `StaticQueueWorker`."""
 
     buckets: int
     leader_works: bool
@@ -60,17 +60,17 @@ class BucketWorker(Worker, Protocol):
     timezone: Zone
 
 
-class SharedRun(TokenRun):
-    """A `TokenRun` whose leader distributes buckets to all workers.
+class SharedLifeCycle(TokenLifeCycle):
+    """A `TokenLifeCycle` whose leader distributes buckets to all workers.
 
     Args:
-        worker: the owner of this run.
+        worker: the owner of this life cycle.
         work: called with the term of each bucket.
         agenda: decides which iteration or tick is due.
         remembers: `Register.remembers` of the lease's store.
         store: the store's URL.
         limit: the time limit of each bucket in seconds, or None. A round has none.
-        dependencies: as for `TokenRun`.
+        dependencies: as for `TokenLifeCycle`.
     """
 
     delegates_work = True
@@ -118,7 +118,7 @@ class SharedRun(TokenRun):
         self._add_thread(self._consumer.keep_session, f"{name}-session")
 
     def ask_to_stop(self, reason: str) -> None:
-        """Set `lost` on the current bucket, and end the run once its outcome is reported."""
+        """Set `lost` on the current bucket, and end the life cycle once its outcome is reported."""
         self._consumer.ask_to_stop(reason)
         super().ask_to_stop(reason)
 

@@ -28,9 +28,9 @@ from election.rules import View, is_own_takeover
 from election.term import RESIGN_REQUESTED, Note
 from politics.health.divided_work import format_ranges
 from politics.runtime.error_text import safe_repr
-from politics.runtime.multi_lease import LeaseWatch, MultiLeaseRun, PolledStore
+from politics.runtime.life_cycle import print_if_no_logging
+from politics.runtime.multi_lease import LeaseWatch, MultiLeaseLifeCycle, PolledStore
 from politics.runtime.outcome import TIME_LIMIT_EXCEEDED, Ending, Outcome
-from politics.runtime.run import print_if_no_logging
 from politics.runtime.time_limits import Limits, Stoppable, StopReason
 from politics.settings import describe_store
 from politics.sharding.balance import (
@@ -66,7 +66,7 @@ UNCLAIMED_POLLS = 10
 
 
 class ShardMember(Protocol):
-    """The settings and hooks that a run uses from its `ShardWorker`."""
+    """The settings and hooks that a life cycle uses from its `ShardWorker`."""
 
     group: str
     shards: int
@@ -136,11 +136,11 @@ class ShardWatch(LeaseWatch):
         return self.streak.around(lambda _now: {**owner.note, "asked": True} if self.asked else owner.note)
 
 
-class ShardRun(MultiLeaseRun[ShardWatch]):
+class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
     """Owns a fair share of a group's shards.
 
     Args:
-        worker: the owner of this run.
+        worker: the owner of this life cycle.
         work: called with each owned shard and its term.
         member: this member's ID in the records.
         register: the store of the shard leases.
