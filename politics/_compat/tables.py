@@ -108,5 +108,30 @@ RENAMED = {
 }
 """Module, by its released path -> old name -> current dotted name."""
 
-PICKLED_AS = {"_effective_time_limit": "_most_seconds"}
-"""Attribute of a worker -> its key in pickles, which every release must be able to load."""
+MEMBER_PICKLE_KEYS = {"_effective_time_limit": "_most_seconds", "_politics_register": "_register"}
+"""Attribute of a group's worker -> its key in pickles, which every release must be able to load."""
+
+SCHEDULER_PICKLE_KEYS = {
+    "_politics_jobs": "_jobs",
+    "_politics_on_error": "_on_error",
+    "_politics_servers": "_servers",
+    "_politics_store": "_store",
+    "_politics_time_limit": "_time_limit",
+    "_politics_timezone": "_timezone",
+}
+"""The same for a `Scheduler`."""
+
+CONSUMER_PICKLE_KEYS = {
+    "_politics_attempts": "_attempts",
+    "_politics_broker": "_broker",
+    "_politics_grace": "_grace",
+    "_politics_heartbeat": "_heartbeat",
+    "_politics_log_throttle": "_log_throttle",
+    "_politics_options": "_options",
+    "_politics_prefetch": "_prefetch",
+    "_politics_publisher": "_publisher",
+    "_politics_queues": "_queues",
+    "_politics_ttl": "_ttl",
+    "_politics_work": "_work",
+}
+"""The same for an `ElectedConsumer`."""

@@ -30,6 +30,7 @@ from election.clock import SystemClock
 from election.durations import Duration
 from election.retries import LogThrottle, retrying
 from election.validation import check_number
+from politics._compat.tables import CONSUMER_PICKLE_KEYS
 from politics.integrations.amqp_connection import Heartbeats, closing, drain_pending
 from politics.integrations.amqp_health import ConsumerHealth
 from politics.integrations.amqp_retry import MessageRetrier, queue_of
@@ -96,6 +97,7 @@ class ElectedConsumer(Daemon):
         BadPolicy, BadStoreURL: a setting is invalid.
     """
 
+    _politics_pickle_keys = CONSUMER_PICKLE_KEYS
     _read_by_constructor = ("store", "servers", "lease_ttl", "prefetch", "attempts", "grace")
 
     def __init__(
@@ -111,10 +113,10 @@ class ElectedConsumer(Daemon):
         **options: Unpack[Options],
     ) -> None:
         queues = [queue] if isinstance(queue, str | Queue) else queue
-        self._queues = [Queue(item) if isinstance(item, str) else item for item in queues]
-        if not self._queues or not all(item.name for item in self._queues):
+        self._politics_queues = [Queue(item) if isinstance(item, str) else item for item in queues]
+        if not self._politics_queues or not all(item.name for item in self._politics_queues):
             raise BadPolicy("queue must be a queue name or a non-empty list of names")
-        for item in self._queues:
+        for item in self._politics_queues:
             if (kind := _queue_type(item)) != "classic" and not _has_single_active_consumer(item):
                 raise BadPolicy(
                     f"The {kind} queue {item.name!r} allows concurrent consumers. "
@@ -125,26 +127,31 @@ class ElectedConsumer(Daemon):
                 check_number(value, setting, minimum=1, maximum=65535, integer=True)
         if work is None and type(self).perform is ElectedConsumer.perform:
             raise BadPolicy(f"{type(self).__name__} has no handler. Override perform(message, term) or pass a function")
-        self._work = work or self.perform
-        check_plain_callables(type(self).__name__, [("the handler", self._work)])
-        self.group = group or self._queues[0].name
-        self._prefetch = prefetch
-        self._attempts = attempts
-        self._grace = grace
-        self._options = options
-        self._ttl = self._make_life_cycle(None).policy.ttl
+        self._politics_work = work or self.perform
+        check_plain_callables(type(self).__name__, [("the handler", self._politics_work)])
+        self.group = group or self._politics_queues[0].name
+        self._politics_prefetch = prefetch
+        self._politics_attempts = attempts
+        self._politics_grace = grace
+        self._politics_options = options
+        self._politics_ttl = self._make_life_cycle(None).policy.ttl
         # RabbitMQ closes a connection after two or three missed heartbeats: when the lease expires or soon after.
-        self._heartbeat = max(1, round(self._ttl / 2))
-        self._clock, self._broker = SystemClock(), self._connect(broker, confirm_publish=True)
-        self._publisher = self._connect(broker)
-        self._log_throttle = LogThrottle(log, self._clock)
+        self._politics_heartbeat = max(1, round(self._politics_ttl / 2))
+        self._politics_clock, self._politics_broker = (
+            SystemClock(),
+            self._politics_connect(broker, confirm_publish=True),
+        )
+        self._politics_publisher = self._politics_connect(broker)
+        self._politics_log_throttle = LogThrottle(log, self._politics_clock)
         find_store(options.get("store"), options.get("servers"))
         settings = {"group": self.group, "prefetch": prefetch, "attempts": attempts, "grace": grace}
-        warn_of_class_settings(self, {"store": None, "servers": None, "lease_ttl": self._ttl, **settings, **options})
+        warn_of_class_settings(
+            self, {"store": None, "servers": None, "lease_ttl": self._politics_ttl, **settings, **options}
+        )
         self._record_settings()
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} group={self.group!r} broker={self._broker.as_uri()!r}>"
+        return f"<{type(self).__name__} group={self.group!r} broker={self._politics_broker.as_uri()!r}>"
 
     def perform(self, message: Message, term: LeaseTerm) -> object:
         """Handle one message. Called only on the leader.
@@ -167,11 +174,14 @@ class ElectedConsumer(Daemon):
 
     def _make_life_cycle(self, work: None) -> LeaderLoop:
         loop: LeaderLoop = LeaderLoop(
-            self.group, lambda term: self._lead(term, loop.streak), grace=self._grace, **self._options
+            self.group,
+            lambda term: self._politics_lead(term, loop.streak),
+            grace=self._politics_grace,
+            **self._politics_options,
         )
         return loop
 
-    def _connect(self, broker: str, **options: Any) -> Connection:
+    def _politics_connect(self, broker: str, **options: Any) -> Connection:
         """Return an unopened connection. Raise `BadPolicy` if the URL is malformed or not an AMQP URL."""
         options |= {
             "read_timeout": RESPONSE_TIMEOUT_SECONDS,
@@ -180,7 +190,10 @@ class ElectedConsumer(Daemon):
         }
         try:
             connection = Connection(
-                broker, heartbeat=self._heartbeat, connect_timeout=RESPONSE_TIMEOUT_SECONDS, transport_options=options
+                broker,
+                heartbeat=self._politics_heartbeat,
+                connect_timeout=RESPONSE_TIMEOUT_SECONDS,
+                transport_options=options,
             )
             if connection.transport.driver_name == "py-amqp":
                 return connection
@@ -190,51 +203,58 @@ class ElectedConsumer(Daemon):
 
     # The methods below run on the `LeaderLoop` thread.
 
-    def _lead(self, term: LeaseTerm, streak: FailureStreak) -> None:
+    def _politics_lead(self, term: LeaseTerm, streak: FailureStreak) -> None:
         """Consume until `term.lost` is set, reconnecting as needed."""
-        errors = (*self._broker.connection_errors, *self._broker.channel_errors)
-        self._last_contact, self._wake = self._clock.now(), threading.Event()
-        term.lost.subscribe(self._wake.set)
-        max_outage = max(MAX_OUTAGE_SECONDS, 3 * self._ttl)
-        dead_letter = functools.partial(self._dead_letter, term)
-        self._health = ConsumerHealth(streak, self._clock)
+        errors = (*self._politics_broker.connection_errors, *self._politics_broker.channel_errors)
+        self._politics_last_contact, self._politics_wake = self._politics_clock.now(), threading.Event()
+        term.lost.subscribe(self._politics_wake.set)
+        max_outage = max(MAX_OUTAGE_SECONDS, 3 * self._politics_ttl)
+        dead_letter = functools.partial(self._politics_dead_letter, term)
+        self._politics_health = ConsumerHealth(streak, self._politics_clock)
         retrier = MessageRetrier(
-            self.group, self._work, self._attempts, dead_letter, term, self._wake, self._clock, self._health
+            self.group,
+            self._politics_work,
+            self._politics_attempts,
+            dead_letter,
+            term,
+            self._politics_wake,
+            self._politics_clock,
+            self._politics_health,
         )
 
         def should_stop(_state: RetryCallState) -> bool:
-            return term.lost.is_set() or self._clock.now() - self._last_contact > max_outage
+            return term.lost.is_set() or self._politics_clock.now() - self._politics_last_contact > max_outage
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
             why = _explain(state.outcome.exception())
-            self._health.blocked(f"cannot consume: {why}")
-            if self._log_throttle.due("no messages"):
-                log.warning("%s: cannot consume from %s: %s: retrying", self.group, self._broker.as_uri(), why)
-            self._broker.maybe_switch_next()
+            self._politics_health.blocked(f"cannot consume: {why}")
+            if self._politics_log_throttle.due("no messages"):
+                log.warning("%s: cannot consume from %s: %s: retrying", self.group, self._politics_broker.as_uri(), why)
+            self._politics_broker.maybe_switch_next()
 
         attempts = retrying(
-            self._clock,
+            self._politics_clock,
             first=0.2,
             longest=2.0,
             retry=retry_if_exception_type(errors),
-            wake=self._wake,
+            wake=self._politics_wake,
             remaining=term.remaining,
             stop=should_stop,
             before_sleep=log_retry,
         )
         try:
-            attempts(self._consume, term, retrier)
+            attempts(self._politics_consume, term, retrier)
         except errors as exc:
             if not term.lost.is_set():
                 message = f"{self.group}: cannot consume for {max_outage:g} s, resigning: {_explain(exc)}"
                 raise LeadershipLost(message) from exc
 
-    def _consume(self, term: LeaseTerm, retrier: MessageRetrier) -> None:
+    def _politics_consume(self, term: LeaseTerm, retrier: MessageRetrier) -> None:
         """Consume on one connection until `term.lost` is set. Connection errors propagate."""
         inbox = deque[Message]()
-        connection = self._broker.transport.establish_connection()
-        with closing(connection), Heartbeats(connection, term, self._heartbeat / 3) as heartbeats:
+        connection = self._politics_broker.transport.establish_connection()
+        with closing(connection), Heartbeats(connection, term, self._politics_heartbeat / 3) as heartbeats:
             channel = connection.channel()
 
             def subscribe(queue: Queue, prefetch: int) -> None:
@@ -248,53 +268,53 @@ class ElectedConsumer(Daemon):
 
             def take() -> Message | None:
                 """Handle and return the next message, or return None if none arrives soon or the term is lost."""
-                if not self._receive(connection, inbox) or term.lost.is_set():
+                if not self._politics_receive(connection, inbox) or term.lost.is_set():
                     return None
                 message = inbox.popleft()
-                self._handle(message, retrier, heartbeats)
+                self._politics_handle(message, retrier, heartbeats)
                 return message
 
-            for queue in self._queues:
+            for queue in self._politics_queues:
                 queue(channel).declare()
-            if self._log_throttle.clear():
+            if self._politics_log_throttle.clear():
                 log.warning("%s: consuming again", self.group)
             # A quorum queue drops a message after 20 deliveries. If one message keeps crashing this process, those
             # prefetched with it would be counted too, so handle redeliveries one at a time.
-            if self._prefetch > 1 or len(self._queues) > 1:
-                for queue in filter(_counts_deliveries, self._queues):
+            if self._politics_prefetch > 1 or len(self._politics_queues) > 1:
+                for queue in filter(_counts_deliveries, self._politics_queues):
                     subscribe(queue, 1)
                     _take_redeliveries(queue, take)
                     channel.basic_cancel(queue.name)
-            for queue in self._queues:
-                subscribe(queue, self._prefetch)
+            for queue in self._politics_queues:
+                subscribe(queue, self._politics_prefetch)
             while not term.lost.is_set():
                 take()
 
-    def _receive(self, connection: Any, inbox: deque[Message]) -> bool:
+    def _politics_receive(self, connection: Any, inbox: deque[Message]) -> bool:
         """Wait briefly for a delivery if `inbox` is empty, and return whether it now holds a message."""
         if not inbox:
             with contextlib.suppress(TimeoutError):
                 connection.drain_events(timeout=POLL_SECONDS)
             connection.heartbeat_tick()
-            self._last_contact = self._clock.now()
+            self._politics_last_contact = self._politics_clock.now()
         if not inbox:
-            self._health.idle()
+            self._politics_health.idle()
         return bool(inbox)
 
-    def _handle(self, message: Message, retrier: MessageRetrier, heartbeats: Heartbeats) -> None:
+    def _politics_handle(self, message: Message, retrier: MessageRetrier, heartbeats: Heartbeats) -> None:
         """Run the handler with retries, then acknowledge the message."""
         try:
             with heartbeats.in_background():
                 finished = retrier.handle(message)
         finally:
-            self._last_contact = self._clock.now()
+            self._politics_last_contact = self._politics_clock.now()
         drain_pending(message.channel.connection)
         if finished:
             message.ack()
         if message.acknowledged:
             retrier.forget(message)
 
-    def _dead_letter(self, term: LeaseTerm, message: Message, failure: Exception) -> None:
+    def _politics_dead_letter(self, term: LeaseTerm, message: Message, failure: Exception) -> None:
         """Copy a message to `<queue>.failed` and wait for RabbitMQ's confirmation.
 
         `message.reject()` would lose it unless the queue has a dead-letter exchange, which a client cannot check.
@@ -304,35 +324,37 @@ class ElectedConsumer(Daemon):
         """
         failed = f"{queue_of(message)}.failed"
         text = "%s: a message failed %d times and is being moved to the queue %s"
-        log.error(text, self.group, self._attempts, failed, exc_info=failure)
+        log.error(text, self.group, self._politics_attempts, failed, exc_info=failure)
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
             text = "%s: cannot publish to %s: %s: retrying"
             why = _explain(state.outcome.exception())
             log.warning(text, self.group, failed, why)
-            self._health.blocked(f"cannot publish to {failed}: {why}")
-            self._publisher.maybe_switch_next()
+            self._politics_health.blocked(f"cannot publish to {failed}: {why}")
+            self._politics_publisher.maybe_switch_next()
 
         attempts = retrying(
-            self._clock,
+            self._politics_clock,
             first=1.0,
             longest=60.0,
-            retry=retry_if_exception_type((*self._broker.connection_errors, *self._broker.channel_errors)),
-            wake=self._wake,
+            retry=retry_if_exception_type(
+                (*self._politics_broker.connection_errors, *self._politics_broker.channel_errors)
+            ),
+            wake=self._politics_wake,
             remaining=term.remaining,
             before_sleep=log_retry,
         )
-        attempts(self._copy, message, failed, safe_repr(failure)[:1000], term)
+        attempts(self._politics_copy, message, failed, safe_repr(failure)[:1000], term)
 
-    def _copy(self, message: Message, queue: str, error: str, term: LeaseTerm) -> None:
+    def _politics_copy(self, message: Message, queue: str, error: str, term: LeaseTerm) -> None:
         """Publish a copy of a message on a dedicated connection.
 
         During a memory or disk alarm RabbitMQ stops reading from publishing connections, even heartbeats and acks.
         """
         term.check()
         confirmations = list[bool]()
-        connection = self._publisher.transport.establish_connection()
+        connection = self._politics_publisher.transport.establish_connection()
         try:
             channel = connection.channel()
             channel.confirm_select()
@@ -356,14 +378,14 @@ class ElectedConsumer(Daemon):
                 try:
                     connection.drain_events(timeout=POLL_SECONDS)
                 except TimeoutError:
-                    self._health.blocked(f"RabbitMQ does not confirm a message for {queue}")
+                    self._politics_health.blocked(f"RabbitMQ does not confirm a message for {queue}")
                 connection.heartbeat_tick()
         finally:
             connection.collect()  # `close` would wait for a response that may never come
         if not confirmations[0]:
             raise ConnectionError("RabbitMQ rejected the message")
 
-    def _on_blocked(self, reason: str) -> None:
+    def _on_blocked(self, reason: str) -> None:  # no prefix: pickles refer to it by this name
         log.warning("%s: RabbitMQ is blocking publishers until it has free resources: %s", self.group, reason)
 
 

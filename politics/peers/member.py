@@ -28,7 +28,7 @@ class Member:
     grace: Duration = 10.0
     announce: bool = True
     _politics_life_cycle: Any = None
-    _register: Register
+    _politics_register: Register
 
     def peers(self) -> tuple[Peer, ...]:
         """Return the last known state of the group's other members. These are hints, not authoritative.
@@ -71,7 +71,9 @@ class Member:
         check_name_clash("discovery")
         from politics.peers.membership import Membership  # deferred, because it loads mDNS
 
-        return Membership(candidate, self._register, closes=self._register is not self.store, schedule=schedule)
+        return Membership(
+            candidate, self._politics_register, closes=self._politics_register is not self.store, schedule=schedule
+        )
 
 
 def with_options_signature(constructor: F) -> F:

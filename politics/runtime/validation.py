@@ -83,7 +83,7 @@ def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] =
         BadPolicy: the worker is not initialised or has no job, or its job or a hook cannot be called.
     """
     name = type(worker).__name__
-    if not hasattr(worker, "_register"):
+    if not hasattr(worker, "_politics_register"):
         raise BadPolicy(
             f"{name}.__init__ must call super().__init__() with the arguments of {base.__name__}. "
             "In a dataclass, call it from __post_init__"

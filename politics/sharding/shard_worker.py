@@ -9,6 +9,7 @@ from election.durations import Duration, total_seconds
 from election.events import OnEvent
 from election.record import check_name
 from election.validation import check_number, is_number
+from politics._compat.tables import MEMBER_PICKLE_KEYS
 from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.runtime.daemon import Daemon, run_in_foreground
@@ -93,6 +94,7 @@ class ShardWorker(Member, Daemon):
     time_limit: Duration | None = None
     fast_failover: bool = False
     _politics_life_cycle: ShardLifeCycle | None = None
+    _politics_pickle_keys = MEMBER_PICKLE_KEYS
     _read_by_constructor = ("servers", "store", "lease_ttl", "fast_failover", "time_limit")
     _read_at_start = ("group", "shards", "weight", "grace", "announce")
 
@@ -103,7 +105,7 @@ class ShardWorker(Member, Daemon):
         _check_options(self)
         reject_isolate_runs(self, "ShardWorker")
         self.policy = _lease_policy(total_seconds(self.lease_ttl, "lease_ttl"), self.fast_failover)
-        self._register = open_store(choose_store(self.store, self.servers))
+        self._politics_register = open_store(choose_store(self.store, self.servers))
         self._record_settings()
 
     def process(self) -> None:
@@ -151,29 +153,29 @@ class ShardWorker(Member, Daemon):
         """
 
     def _lease_register(self) -> Register:
-        return self._register
+        return self._politics_register
 
     def _make_life_cycle(self, work: None) -> ShardLifeCycle:
         job = _blocking(check_job(self, ShardWorker, methods=METHODS))
         for setting in sorted(set(TOKEN_WORKER_ONLY).intersection(dir(self))):
             warn_ignored(self, setting, "a ShardWorker has no such setting")
         # This candidate never campaigns. Its id identifies the worker in lease records and on the network.
-        identity = Candidate(self._register, self.group, self.policy)
+        identity = Candidate(self._politics_register, self.group, self.policy)
         announcer = self._make_announcer(identity) if self.announce else None
         life_cycle = ShardLifeCycle(
             self,
             job,
             identity.id,
-            self._register,
-            clock=self._clock,
+            self._politics_register,
+            clock=self._politics_clock,
             announcer=announcer,
-            on_event=self._deliver_event,
+            on_event=self._politics_deliver_event,
             rng=self._jitter_source,
             limit=self._effective_time_limit,
         )
         if announcer:
             life_cycle.call_when_finished(announcer.leave)
-        return life_cycle.closing(self._register, unless=self.store)
+        return life_cycle.closing(self._politics_register, unless=self.store)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} group={self.group!r} shards={self.shards}>"

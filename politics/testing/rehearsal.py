@@ -214,7 +214,7 @@ class Rehearsal:
         """
         if foreground:
             raise RuntimeError(f"{worker!r} would block until a signal arrives. In a test, call start()")
-        register = getattr(worker, "_register", getattr(worker, "_store", None))
+        register = getattr(worker, "_politics_register", getattr(worker, "_politics_store", None))
         if register and not isinstance(register, str) and getattr(register, "store", None) is not self.store:
             raise BadStoreURL(f"{worker!r} has a real store. Create it inside the test, without a custom Register")
         self.clock.starting = worker

@@ -122,7 +122,7 @@ class IsolatedRunWorld(MarkWorld):
 
     def prepare(self, process: Process, worker: Worker) -> None:
         super().prepare(process, worker)
-        vars(worker._candidate)["_marks"] = InheritedMarks(self, process)
+        vars(worker._politics_candidate)["_marks"] = InheritedMarks(self, process)
 
     def verify(self) -> None:
         super().verify()

@@ -156,7 +156,7 @@ class TickWorld(World):
 
     def prepare(self, process: Process, worker: Worker) -> None:
         self.clock_errors[process] = self.tick_rng.randrange(-self.max_clock_error, self.max_clock_error)
-        self.holders[worker._candidate.id] = process
+        self.holders[worker._politics_candidate.id] = process
         worker._tick_rules = self.rules
         if not self.rules.rerun:
             worker.on_failover, worker.on_error = "skip", "done"

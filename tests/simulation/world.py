@@ -270,8 +270,10 @@ class World:
                 renewer.add(term)
                 renewer.start()
 
-            worker._clock, worker._jitter_source = clock, chance
-            worker._candidate = Candidate(link, "job", worker.policy, clock=clock, renew_with=renew_with, rng=chance)
+            worker._politics_clock, worker._jitter_source = clock, chance
+            worker._politics_candidate = Candidate(
+                link, "job", worker.policy, clock=clock, renew_with=renew_with, rng=chance
+            )
             self.prepare(process, worker)
             worker._start_life_cycle(None, lambda: None)
             # A second lease, which is renewed together with the first.

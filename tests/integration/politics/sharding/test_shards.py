@@ -106,7 +106,9 @@ def test_frozen_server_affects_only_its_own_shards() -> None:
             until(shared, "all shards")
             port = int(one.address.rpartition(":")[2])
             kept = {
-                shard for shard in range(24) if first._register.shard(shard_lease_name("index", shard)).port == port
+                shard
+                for shard in range(24)
+                if first._politics_register.shard(shard_lease_name("index", shard)).port == port
             }
             two.freeze()
             until(lambda: {*first.owned, *second.owned} == kept, "only the frozen server's leases to expire")

@@ -129,7 +129,7 @@ def test_repeated_failures_back_off(old_store: str) -> None:
 
     options = {"group": "poor", "store": old_store, "on_error": "retry", "announce": False}
     worker = TokenWorker(**options, iteration_length=20.0)  # long enough for all of them on a busy machine
-    worker._clock, worker._jitter_source = Clock(), lambda: 0.0
+    worker._politics_clock, worker._jitter_source = Clock(), lambda: 0.0
     worker.start(fail)
     until(lambda: len(slots) >= 11, "eleven failures")
     worker.stop()
@@ -440,7 +440,7 @@ def test_slot_is_recorded_once_the_store_is_back(caplog: pytest.LogCaptureFixtur
                 pauses.append(seconds)
             return super().wait(event, min(seconds, 0.01))
 
-    worker._clock = Clock()
+    worker._politics_clock = Clock()
 
     def before(method: str) -> None:
         if link.cut and threading.current_thread().name == "politics-told":
@@ -502,7 +502,7 @@ def test_lone_worker_starts_each_slot_without_delay() -> None:
 
     waits: list[int] = []
     worker = TokenWorker(group="alone", store=MemoryRegister(), lease_ttl=10, iteration_length=0.05, announce=False)
-    worker._clock = clock = Clock()
+    worker._politics_clock = clock = Clock()
     worker.start(lambda term: waits.append(clock.waits))
     until(lambda: len(waits) >= 6, "six slots")
     worker.stop()

@@ -287,7 +287,7 @@ def test_sys_exit_in_a_job_stops_the_worker_and_releases_its_shards(make: Make) 
     balanced(first)
     go.set()
     until(lambda: not first.running, "its end")
-    assert isinstance(first._run.failure, SystemExit)
+    assert isinstance(first._politics_life_cycle.failure, SystemExit)
     assert balanced(make()) == [12]
 
 

@@ -617,7 +617,7 @@ def test_failure_is_recorded_and_a_later_standby_takes_over(on_failover):
         broken = make(TokenWorker, "broken", runs, broken=True, **options)
         broken.start()
         rehearsal.clock.advance(170)
-        note = json.loads(broken._register.read("job").data)["note"]
+        note = json.loads(broken._politics_register.read("job").data)["note"]
         assert (runs, note["failures"]) == (["broken"] * 3, 3)
         assert "OSError" in note["error"]
         make(TokenWorker, "healthy", runs, broken=False, **options).start()

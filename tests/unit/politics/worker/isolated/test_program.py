@@ -29,8 +29,12 @@ class Shop(Scheduler):
 @pytest.mark.parametrize(
     ("make", "names"),
     [
-        pytest.param(lambda: Cleaner(group="job", store="memory://"), ["_jobs"], id="TokenWorker"),
-        pytest.param(lambda: Shop("shop", store="memory://"), ["_register", "eligible", "store"], id="Scheduler"),
+        pytest.param(
+            lambda: Cleaner(group="job", store="memory://"), ["_jobs", "_register", "_run", "_clock"], id="TokenWorker"
+        ),
+        pytest.param(
+            lambda: Shop("shop", store="memory://"), ["_jobs", "_register", "eligible", "store"], id="Scheduler"
+        ),
     ],
 )
 def test_worker_keeps_its_own_attributes_but_not_its_hooks(make, names):
