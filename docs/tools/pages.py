@@ -19,7 +19,14 @@ LINK = re.compile(r"\]\(([^)#\s:]+)(?:#[^)]*)?\)")
 """A link to another file of the repository."""
 ASSET = re.compile(r"<(?:script|img|iframe|link rel=\"?(?:stylesheet|preconnect|icon))\b[^>]*=\"?(?:https?:)?//[^>]*")
 """A tag that makes the browser load an external resource."""
-SEARCH_BOOST = {"Advanced": 0.5, "Reference": 0.5, "Internals": 0.1, "Project": 0.2}
+SEARCH_BOOST = {
+    "Start here": 0.5,
+    "Operations": 0.8,
+    "Advanced": 0.5,
+    "Reference": 0.5,
+    "Internals": 0.1,
+    "Project": 0.2,
+}
 """The weight in search of the pages in a section of the navigation. A guide's is 1."""
 
 

@@ -121,6 +121,6 @@ def test_django_jobs_run_as_a_separate_process(store: str, tmp_path: Path, monke
 def test_page_shows_the_example_files() -> None:
     page = (ROOT / "docs/web-applications.md").read_text()
     texts = [re.sub(r'\A""".*?"""\n+', "", path.read_text(), flags=re.DOTALL) for path in WEB.rglob("*.py")]
-    recipes = re.findall(r"^```py(?:thon)?\n(.*?)^```$", page.partition("## Logging")[0], re.M | re.S)
+    recipes = re.findall(r"^```py(?:thon)?\n(.*?)^```$", page.partition("## Turn on logging")[0], re.M | re.S)
     assert len(recipes) == 2
     assert [code for code in recipes if not any(code in text for text in texts)] == []
