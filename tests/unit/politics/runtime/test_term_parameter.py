@@ -104,7 +104,7 @@ def test_job_that_asks_for_the_term_gets_it_quietly(call, job):
         ("Lease | None", []),
         ("politics.AsyncTerm", []),
         ("PaymentTerm | None", ["WARNING"]),
-        (type("Term", (), {}), ["WARNING"]),
+        (type("PaymentTerm", (), {}), ["WARNING"]),
     ],
 )
 def test_only_our_term_counts_as_an_annotation(call, annotation, logged):
@@ -113,6 +113,12 @@ def test_only_our_term_counts_as_an_annotation(call, annotation, logged):
 
     job.__annotations__ = {"lease": annotation}
     assert call(job) == (TERM, logged)
+
+
+def test_class_of_the_application_may_be_named_term(call):
+    module = {"__name__": "school"}
+    exec("class Term(str): ...\ndef job(semester: Term = Term('fall')): return semester", module)
+    assert call(module["job"]) == ("fall", ["INFO"])
 
 
 @pytest.mark.parametrize("default", [None, FakeTerm(), object()])
