@@ -41,10 +41,11 @@ nav:
           - Deployment: docs/deployment.md
           - Monitoring: docs/monitoring.md
   - Operations:
+      - First-day problems: docs/first-day.md
       - Operating a store: docs/store-operations.md
       - Kubernetes: docs/kubernetes.md
       - Run history: docs/history.md
-      - On call and troubleshooting: docs/on-call.md
+      - On call: docs/on-call.md
       - Security: docs/security.md
       - Upgrades: docs/upgrades.md
       - Platforms: docs/platforms.md
@@ -67,6 +68,8 @@ nav:
       - Registry reference: docs/registry-reference.md
       - Store reference: docs/store-reference.md
       - Monitoring reference: docs/monitoring-reference.md
+      - Network reference: docs/network-reference.md
+      - Operations reference: docs/operations-reference.md
       - Python API:
           - docs/reference/politics.md
           - docs/reference/politics.leading.md

@@ -27,10 +27,11 @@ def test_opentelemetry_gets_one_span_per_run():
     exporter, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     with Rehearsal() as test, patch.object(trace, "get_tracer", provider.get_tracer):
-        test.two_workers(recipe("opentelemetry")["Billing"])
-        test.clock.advance(150)
-    spans = [(span.name, span.attributes["job.iteration"]) for span in exporter.get_finished_spans()]
-    assert spans == [("billing", 1), ("billing", 2), ("billing", 3)]
+        test.two_workers(recipe("opentelemetry")["jobs"])
+        test.clock.advance(35)
+    spans = exporter.get_finished_spans()
+    assert [span.name for span in spans] == ["send_orders"] * 3
+    assert len({span.attributes["job.tick"] for span in spans}) == 3
 
 
 def test_sentry_gets_one_pair_of_check_ins_per_tick():
@@ -49,6 +50,6 @@ def test_sentry_gets_one_pair_of_check_ins_per_tick():
     finally:
         scope.set_client(None)
     assert [(item["monitor_slug"], item["status"]) for item in check_ins] == [
-        ("shop-bill", "in_progress"),
-        ("shop-bill", "ok"),
+        ("send-orders", "in_progress"),
+        ("send-orders", "ok"),
     ]

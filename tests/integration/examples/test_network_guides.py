@@ -1,0 +1,77 @@
+"""The recipes in docs/http.md and docs/borrowing.md, with real servers."""
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+import pytest
+
+from politics import Registry
+from tests.support.documentation import blocks
+from tests.support.processes import ROOT
+from tests.support.waiting import DEADLINE
+
+CLIENTS = [code for code in blocks(ROOT / "docs/http.md") if "def get_order" in code]
+
+
+def define(code: str) -> dict[str, Any]:
+    names: dict[str, Any] = {"__name__": "recipe"}
+    exec(code, names)
+    return names
+
+
+@pytest.fixture
+def registry(old_store: str) -> Iterator[Registry]:
+    with Registry("shop", store=old_store, interfaces=["127.0.0.1"]) as registry:
+        yield registry
+
+
+@contextlib.contextmanager
+def web_server(statuses: list[int]) -> Iterator[str]:
+    """Yield the URL of a server that responds with each status in turn, and echoes it with the path."""
+
+    class Echo(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            status = statuses.pop(0)
+            self.send_response(status)
+            self.end_headers()
+            self.wfile.write(f"{status} {self.path}".encode())
+
+    with HTTPServer(("127.0.0.1", 0), Echo) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+@pytest.mark.parametrize("code", CLIENTS, ids=["httpx", "async", "requests", "requests retry", "httpx retry", "mount"])
+def test_http_client_gets_the_order(registry: Registry, code: str) -> None:
+    with web_server([503, 200] if "503" in code else [200]) as url:
+        registry.register("Api", url=url)
+        registry.lookup("distributed://shop/Api", timeout=DEADLINE)
+        order = define(code)["get_order"](registry)
+        if asyncio.iscoroutine(order):
+            order = asyncio.run(order)
+    assert order == "200 /orders/7"
+
+
+def test_printers_are_lent_in_turn_and_a_busy_one_is_refused(
+    registry: Registry, capsys: pytest.CaptureFixture[str]
+) -> None:
+    guide = define("".join(blocks(ROOT / "docs/borrowing.md")).replace("print.example.com", "127.0.0.1"))
+    guide["offer_printers"](registry)
+    with registry.borrow("distributed://shop/Printer?device=P3", timeout=DEADLINE, holder="station 4"):
+        guide["print_label"](registry)
+        guide["print_labels"](registry, ["order 1"])
+        guide["print_if_free"](registry)
+        guide["show_holders"](registry)
+    first, second, refused, *holders = capsys.readouterr().out.splitlines()
+    assert {first.split()[-1], second.split()[-1]} == {"ipp://127.0.0.1/P1", "ipp://127.0.0.1/P2"}
+    assert refused == "the printer is busy"
+    assert any(line.startswith("P3 station 4 ") for line in holders)
