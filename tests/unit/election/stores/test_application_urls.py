@@ -175,8 +175,26 @@ def test_django_socket_url_selects_the_socket(socket: str) -> None:
         assert (client._path, client._settings.prefix, client._settings.password) == ("/cloudsql/p:r:i", "shop", "pw")
 
 
-def test_path_after_a_host_is_not_a_socket() -> None:
-    for settings in libpq_settings("postgres://localhost//a/b"):
-        assert settings["dbname"] == "/a/b"
+@pytest.mark.parametrize("socket", ["/var/run/p:r:i", "/cloudsql/example.com:p:r:i"])
+def test_cloud_sql_socket_is_recognized_by_its_instance(socket: str) -> None:
+    for settings in libpq_settings(f"postgres://app@/{socket}/shop"):
+        assert (settings["host"], settings["dbname"]) == (socket, "shop")
+
+
+@pytest.mark.parametrize(
+    ("rest", "host", "database"),
+    [
+        ("localhost//a/b", "localhost", "/a/b"),
+        ("//a/b", None, "/a/b"),
+        ("/%2Fcloudsql/p:r:i/shop", None, "/cloudsql/p:r:i/shop"),
+        ("//cloudsql/p:r:i/shop?host=localhost", "localhost", "/cloudsql/p:r:i/shop"),
+    ],
+)
+def test_any_other_path_is_a_database_name(rest: str, host: str | None, database: str) -> None:
+    for settings in libpq_settings(f"postgres://app@{rest}"):
+        assert (settings.get("host"), settings["dbname"]) == (host, database)
+
+
+def test_cloud_sql_socket_after_a_host_is_refused() -> None:
     with pytest.raises(BadStoreURL, match="Remove the host"):
         open_register("postgres://localhost//cloudsql/p:r:i/shop")
