@@ -145,6 +145,8 @@ class LoginSource:
             login = new_login
         # Raised outside of the `except` block, because the driver's error may hold the password.
         message = f"{rejection} (the login is from {OPTION}={self.name})"
+        if login.password.endswith("\n"):
+            message += ". The password ends with a newline: call strip() on it"
         raise StoreUnavailable(message, permanent=not self._has_logged_in)
 
     def measure(self) -> float:
@@ -203,7 +205,7 @@ class LoginSource:
             provider = getattr(module, self._attribute, None)
             if callable(provider) or hasattr(provider, "get_credentials"):
                 return provider
-            problem = f"is not a function. Define {self._attribute}() in {self._module}"
+            problem = "is not a function. Define one that returns the password, and name it as module:function"
         raise self._error(problem, permanent=True)
 
     def _run(self, call: _Call) -> None:

@@ -175,6 +175,12 @@ def test_missing_provider_is_a_refusal(stub: Stub, name: str, keyword: str) -> N
     assert keyword in str(error)
 
 
+@pytest.mark.parametrize("ending", ["\n", ""])
+def test_rejection_points_out_the_newline_of_a_secret_file(stub: Stub, ending: str) -> None:
+    stub.issued = SECOND_TOKEN + ending
+    assert ("newline" in str(failure(stub.source(), stub))) == bool(ending)
+
+
 def test_echoed_token_is_not_shown(stub: Stub) -> None:
     stub.accepted = "another"
     stub.refusal = f"unknown command AUTH {FIRST_TOKEN[:-3]}"
