@@ -1,4 +1,4 @@
-"""The recipes in docs/http.md and docs/borrowing.md, with real servers."""
+"""The recipes in the guides to HTTP clients, borrowing and run history, with real servers and stores."""
 
 import asyncio
 import contextlib
@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from politics import Registry
+from politics import Registry, Scheduler, run_history
 from tests.support.documentation import blocks
 from tests.support.processes import ROOT
-from tests.support.waiting import DEADLINE
+from tests.support.waiting import DEADLINE, until
 
 CLIENTS = [code for code in blocks(ROOT / "docs/http.md") if "def get_order" in code]
 
@@ -75,3 +75,21 @@ def test_printers_are_lent_in_turn_and_a_busy_one_is_refused(
     assert {first.split()[-1], second.split()[-1]} == {"ipp://127.0.0.1/P1", "ipp://127.0.0.1/P2"}
     assert refused == "the printer is busy"
     assert any(line.startswith("P3 station 4 ") for line in holders)
+
+
+def test_only_failed_runs_are_printed(old_store: str, capsys: pytest.CaptureFixture[str]) -> None:
+    jobs = Scheduler("shop", store=old_store, announce=False)
+
+    @jobs.cron(["@start", "@yearly"])
+    def bill() -> None:
+        raise KeyError("vat")
+
+    @jobs.cron(["@start", "@yearly"])
+    def send_orders() -> None:
+        pass
+
+    with jobs:
+        until(lambda: len(run_history("shop", store=old_store)) == 2)
+    (code,) = [code for code in blocks(ROOT / "docs/history.md") if "run_history" in code]
+    define(code)["print_failures"](old_store)
+    assert capsys.readouterr().out == "shop/bill KeyError: 'vat'\n"
