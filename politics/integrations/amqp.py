@@ -137,10 +137,8 @@ class ElectedConsumer(Daemon):
         self._politics_ttl = self._make_life_cycle(None).policy.ttl
         # RabbitMQ closes a connection after two or three missed heartbeats: when the lease expires or soon after.
         self._politics_heartbeat = max(1, round(self._politics_ttl / 2))
-        self._politics_clock, self._politics_broker = (
-            SystemClock(),
-            self._politics_connect(broker, confirm_publish=True),
-        )
+        self._politics_clock = SystemClock()
+        self._politics_broker = self._politics_connect(broker, confirm_publish=True)
         self._politics_publisher = self._politics_connect(broker)
         self._politics_log_throttle = LogThrottle(log, self._politics_clock)
         find_store(options.get("store"), options.get("servers"))
@@ -206,7 +204,8 @@ class ElectedConsumer(Daemon):
     def _politics_lead(self, term: LeaseTerm, streak: FailureStreak) -> None:
         """Consume until `term.lost` is set, reconnecting as needed."""
         errors = (*self._politics_broker.connection_errors, *self._politics_broker.channel_errors)
-        self._politics_last_contact, self._politics_wake = self._politics_clock.now(), threading.Event()
+        self._politics_last_contact = self._politics_clock.now()
+        self._politics_wake = threading.Event()
         term.lost.subscribe(self._politics_wake.set)
         max_outage = max(MAX_OUTAGE_SECONDS, 3 * self._politics_ttl)
         dead_letter = functools.partial(self._politics_dead_letter, term)
