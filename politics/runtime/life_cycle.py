@@ -116,6 +116,8 @@ class LifeCycle:
         self._refusing_servers = 0
         self.was_refused = False
         """Whether it has been `refused` since the application last started it."""
+        self.seen_as_stopped = False
+        """Whether its worker's `running` has returned False because it was `refused`. See `end_replaced`."""
         self._suspended_when_refused = list[tuple[Callable[[], object], Callable[[], object]]]()
         self.loop: EventLoop | None = None
         """The shared event loop, if this life cycle has async jobs."""
@@ -414,6 +416,19 @@ def end_retries(life_cycle: LifeCycle | None) -> None:
     """
     if life_cycle and life_cycle.refused and not life_cycle.is_inside():
         stop_life_cycles([life_cycle], "asked to stop", MAX_LOGIN_SECONDS)
+
+
+def end_replaced(new: LifeCycle) -> None:
+    """End the retries of the refused life cycles that a new worker of the same kind and group replaces.
+
+    An application that finds `running` false may start a new object without stopping the old one. The old ones would
+    pile up, and later run jobs that nobody can stop. Workers that are merely started side by side all keep trying.
+    """
+    for old in started_life_cycles():
+        is_same_job = type(old) is type(new) and old.group == new.group
+        if is_same_job and old.seen_as_stopped and old.refused and old.alive:
+            log.warning("%s: a new %s replaces the one that the store has refused", new.group, new.kind)
+            end_retries(old)
 
 
 def prepare_start(previous: LifeCycle | None, subject: object, *, unattended: bool) -> LifeCycle | None:

@@ -228,7 +228,7 @@ def _warn_if_class_redefined(worker: Any) -> None:
     cls = type(worker)
     identity = attrgetter("__class__.__module__", "__class__.__qualname__", "group")
     started = [ref() for ref in _started.valuerefs()]  # `values()` fails if another thread starts a worker
-    others = [other for other in started if other and other.running and type(other) is not cls]
+    others = [other for other in started if other and type(other) is not cls and other.running]
     if any(identity(other) == identity(worker) for other in others):
         message = "%s: an earlier %s is still running; call stop() before redefining the class"
         log.warning(message, worker.group, cls.__name__)

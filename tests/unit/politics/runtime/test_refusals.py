@@ -1,5 +1,6 @@
 """A background worker whose store refuses it from the start."""
 
+import copy
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -107,6 +108,34 @@ def test_one_stop_ends_all_retries(test: Rehearsal, login: Login, worker: Worker
     login.failures = 0
     test.clock.advance(200)
     assert login.failures == 0
+
+
+def test_new_object_replaces_one_that_was_found_not_running(test: Rehearsal, login: Login, worker: Worker) -> None:
+    replacement = copy.copy(worker)
+    worker.start()
+    test.clock.advance(2)
+    assert not worker.running
+    login.accepted = True
+    with replacement:
+        test.clock.advance(10)
+    assert login.runs
+
+    login.runs.clear()
+    test.clock.advance(70)
+    assert not login.runs
+
+
+def test_workers_that_are_started_side_by_side_all_recover(test: Rehearsal, login: Login, worker: Worker) -> None:
+    sibling = copy.copy(worker)
+    worker.start()
+    test.clock.advance(2)
+    sibling.start()
+    assert not worker.running
+    TokenWorker(group="other").start(lambda: None)
+    login.accepted = True
+    test.clock.advance(10)
+    assert worker.running
+    assert sibling.running
 
 
 def test_start_tries_again_immediately(test: Rehearsal, login: Login, worker: Worker) -> None:
