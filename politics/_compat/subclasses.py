@@ -127,14 +127,14 @@ def _codes(function: object) -> Iterator[CodeType]:
             codes += filter(inspect.iscode, code.co_consts)
 
 
-def calls_super(cls: type, method: str) -> bool:
-    """Return whether `cls` overrides `method`, needs no arguments for it, and calls the inherited method from it."""
+def calls_super(cls: type, method: str, arguments: int = 0) -> bool:
+    """Return whether `cls` overrides `method`, needs at most that many `arguments`, and calls the inherited method."""
     function = inspect.unwrap(getattr(cls, method))
     if not inspect.isfunction(function):
         return False
     code = function.__code__
     required = code.co_argcount - len(function.__defaults__ or ())
-    if required > 1 or code.co_kwonlyargcount > len(function.__kwdefaults__ or ()):
+    if required > 1 + arguments or code.co_kwonlyargcount > len(function.__kwdefaults__ or ()):
         return False
     if not any(method in inner.co_names for inner in (code, *filter(inspect.iscode, code.co_consts))):
         return False

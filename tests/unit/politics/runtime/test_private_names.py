@@ -50,3 +50,21 @@ def test_worker_that_pickles_its_own_dict_keeps_both_registers(fake_store):
     copied = copy.copy(worker)
     assert copied._register == "mine"
     assert copied.leader() is None
+
+
+def test_scheduler_that_restores_its_own_dict_keeps_its_jobs(fake_store):
+    class Jobs(Scheduler):
+        def __setstate__(self, state):
+            vars(self).update(state)
+
+    jobs = Jobs("shop")
+    jobs.every(10, name="bill")(lambda: None)
+    assert list(copy.copy(jobs).jobs) == ["shop/bill"]
+
+
+def test_scheduler_that_extends_setstate_is_pickled_with_the_released_keys(fake_store):
+    class Jobs(Scheduler):
+        def __setstate__(self, state):
+            super().__setstate__(state)
+
+    assert "_jobs" in Jobs("shop").__getstate__()
