@@ -59,13 +59,13 @@ class NamedGroups:
 
     def is_required(self, row: Row) -> bool:
         """Return whether a group needs a leader because it was named, even if it looks unused."""
-        is_feed = row.items is not None and row.items.is_feed
         if row.group in self.names:
+            is_feed = row.items is not None and row.items.is_feed
             may_be_free = row.lease.kind is JobKind.LOCK or is_feed
             return self._strict or not may_be_free
         is_under_prefix = any(row.group in groups for groups in self._under.values())
         if is_under_prefix and not row.scheduler:
-            return not is_feed  # a finished feed has no leader
+            return True
         # It is a scheduler's job. If the scheduler is alive, an idle job may have been removed from it.
         return row.stopped or row.lease.kind is JobKind.UNKNOWN
 

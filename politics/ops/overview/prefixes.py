@@ -3,8 +3,9 @@
 from collections.abc import Iterable
 
 from election.errors import BadPolicy, BadRecord
+from election.record import Record
 from politics.health.status import JobKind, read_status
-from politics.ops.overview.add_ons import is_failure_record
+from politics.ops.overview.add_ons import is_failure_record, read_items
 from politics.ops.overview.listing import groups_of
 from politics.ops.overview.snapshot import PollCache
 
@@ -15,7 +16,7 @@ def names_under(prefix: str, names: Iterable[str]) -> set[str]:
 
 
 def recorded_groups(snapshot: PollCache, leases: Iterable[str]) -> set[str]:
-    """Return the groups of these leases, without locks and without the groups that `politics forget` has retired.
+    """Return the groups of these leases, without locks, finished feeds and those that `politics forget` has retired.
 
     Raises:
         StoreUnavailable: the store is unreachable.
@@ -32,6 +33,13 @@ def _has_job(snapshot: PollCache, name: str) -> bool:
         return False
     except BadRecord:  # its row reports that
         return True
+    if record is None or _is_finished_feed(record):
+        return False
     lease = read_status(name, record, snapshot.now, snapshot.now)
     may_be_lock = lease.kind in (JobKind.LOCK, JobKind.UNKNOWN)
     return not may_be_lock and not lease.retired
+
+
+def _is_finished_feed(record: Record) -> bool:
+    counts = read_items(record, timeout=0.0).counts
+    return counts is not None and counts.is_feed and counts.done == counts.total

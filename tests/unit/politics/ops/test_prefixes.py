@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 
 from election import Lock, look
+from election.record import State
 from politics import Peer, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics.ops.overview.control import retire
 from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status, check_problems
+from politics.sharing.feeds.state import FeedState
 
 GROUP = "reports/eu/daily"
 
@@ -77,6 +79,24 @@ def test_stopped_group_counts_until_it_is_forgotten(check, register):
     assert check("reports")[0] is Status.CRITICAL
     retire(register, GROUP, look(register, GROUP).fence)
     assert check("reports") == (Status.OK, ["reports/weekly"], "")
+
+
+def write_feed_without_feeder(register, state):
+    with Lock(GROUP):
+        record = look(register, GROUP)
+    record = replace(record, state=State.OPEN, note=state.encode("localhost:1"))
+    register.swap(GROUP, record.encode(), register.read(GROUP).version)
+
+
+def test_finished_feed_does_not_count(check, register):
+    """It never runs again, so it would fail `--ran-within`."""
+    write_feed_without_feeder(register, FeedState(complete=True))
+    assert check("reports") == (Status.OK, ["reports/weekly"], "")
+
+
+def test_feed_that_was_left_unfinished_is_critical(check, register):
+    write_feed_without_feeder(register, FeedState())
+    assert check("reports") == (Status.CRITICAL, [GROUP, "reports/weekly"], "")
 
 
 def test_locks_similar_names_and_other_deployments_do_not_count(check, register):
