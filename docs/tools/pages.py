@@ -21,9 +21,8 @@ ASSET = re.compile(r"<(?:script|img|iframe|link rel=\"?(?:stylesheet|preconnect|
 """A tag that makes the browser load an external resource."""
 SEARCH_BOOST = {
     "Start here": 0.5,
-    "Operations": 0.8,
     "Advanced": 0.5,
-    "Reference": 0.5,
+    "Reference": 0.25,
     "Internals": 0.1,
     "Project": 0.2,
 }
