@@ -28,7 +28,9 @@ from election.term import LeaseTerm
 from election.validation import check_number
 
 MAX_PERMITS = 1000
-_BLOCKING_ADVICE = "acquire() waits for the lock. To try once, write acquire(timeout=0) and catch NotElected"
+_BLOCKING_ADVICE = (
+    "acquire() waits for the lock. To try once, write `with lock.acquire(timeout=0):` and catch NotElected"
+)
 
 P = ParamSpec("P")
 R = TypeVar("R")
