@@ -63,7 +63,7 @@ class Term:
 
     @property
     def local_tick(self) -> datetime:
-        """The scheduled time in the schedule's time zone, which is UTC for an interval.
+        """The scheduled time in the schedule's time zone. For `every`, that is the scheduler's.
 
         Use it for dates: at 00:30 in Berlin, `tick` is still on the previous day. Use `tick` for keys, because a local
         time occurs twice when DST ends.

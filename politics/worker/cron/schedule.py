@@ -63,7 +63,7 @@ class Schedule(Protocol):
     """A sequence of tick times. Every worker in a group must have the same one."""
 
     zone: tzinfo
-    """The time zone for displaying ticks."""
+    """The time zone for `term.local_tick`, and for displaying ticks."""
     surprises: Sequence[str]
     """A warning for each common pitfall in this schedule. See `pitfalls.py`."""
     at_start: bool
@@ -167,19 +167,20 @@ class Every:
     Args:
         seconds: the interval, from 0.1 seconds to a year. It is rounded to milliseconds.
         at_start: see `Schedule`.
+        timezone: the zone in which ticks are shown. It does not move them.
 
     Raises:
         BadPolicy: the interval is out of range.
     """
 
-    def __init__(self, seconds: Duration, *, at_start: bool = False) -> None:
+    def __init__(self, seconds: Duration, *, at_start: bool = False, timezone: Zone = "UTC") -> None:
         seconds = total_seconds(seconds, "the interval")
         right = isinstance(seconds, int | float) and not isinstance(seconds, bool) and 0.1 <= seconds <= 366 * 86400
         if not right:
             raise BadPolicy(f"An interval must be a number of seconds from 0.1 to a year, not {seconds!r}")
         if not isinstance(at_start, bool):
             raise BadPolicy(f"at_start must be True or False, not {at_start!r}")
-        self.zone: tzinfo = UTC
+        self.zone: tzinfo = find_zone(zone_name(timezone))
         self.at_start = at_start
         self.surprises: Sequence[str] = ()
         self._step = round(seconds * 1000)

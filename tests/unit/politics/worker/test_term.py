@@ -44,6 +44,15 @@ def test_fake_term_keeps_the_zone_of_its_tick():
     assert term.tick.day == 30
 
 
+def test_interval_job_has_the_zone_of_its_scheduler_but_the_same_ticks(fake_clock):
+    terms = []
+    jobs = Scheduler("shop", timezone="Asia/Kolkata")
+    jobs.every(3600, name="report")(terms.append)
+    jobs.start()
+    fake_clock.advance(3610)
+    assert terms[-1].local_tick.isoformat() == "2030-01-01T06:30:00+05:30"
+
+
 def test_term_without_a_schedule_has_no_local_tick_and_can_be_mocked():
     term = FakeTerm(tick=None)
     with pytest.raises(AttributeError, match="schedule"):
