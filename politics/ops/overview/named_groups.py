@@ -54,7 +54,7 @@ class NamedGroups:
                 try:
                     self._under[name] = self._find_under(name, snapshot, live)
                 except StoreUnavailable:
-                    self.coverage.append(f"The groups under {name}/ could not be listed.")
+                    self.coverage.append(f"The groups under {name} could not be listed.")
         return [group for name in self.names for group in self._groups_of(name)]
 
     def is_required(self, row: Row) -> bool:
@@ -88,20 +88,20 @@ class NamedGroups:
         running = self._running_under(name, snapshot, live)
         if jobs := self._jobs.get(name):
             # No scan: the check of a scheduler must finish in time, however many locks the store holds.
-            self.coverage.append(f"Covered: the jobs of {name}, and announced live workers under {name}/.")
+            self.coverage.append(f"Covered: the jobs of {name}, and live workers found under that name.")
             return running.difference(jobs)
         if not _has_no_record(snapshot, name) or _is_group(name, snapshot, live):
             if running.difference(self.names):
-                self.coverage.append(f"Covered: the group {name} itself. Name the groups under {name}/ too.")
+                self.coverage.append(f"Covered: the group {name} itself. Name the groups under {name} too.")
             return set()
         leases = self._register.names()
         if leases is None:
-            self.coverage.append(f"Covered: announced live workers under {name}/. This store cannot list the others.")
+            self.coverage.append(f"Covered: live workers found under {name}. This store cannot list the others.")
             return running
         return running | recorded_groups(snapshot, names_under(name, leases))
 
     def _running_under(self, prefix: str, snapshot: PollCache, live: LiveProcesses) -> set[str]:
-        """Return the groups under a prefix that have a discovered process, except those of another deployment."""
+        """Return the groups under a prefix that have a discovered process, unless another deployment runs them."""
         discovered = names_under(prefix, live.members)
         groups = {group for group in discovered if live.may_use_this_store(group)}
         groups |= recorded_groups(snapshot, discovered - groups)  # ours, but their members have the wrong store

@@ -11,7 +11,7 @@ from politics.ops.overview.snapshot import PollCache
 
 
 def names_under(prefix: str, names: Iterable[str]) -> set[str]:
-    """Return those of the names that are under the prefix, at any depth."""
+    """Return the names that are under the prefix, at any depth."""
     return {name for name in names if name.startswith(f"{prefix}/")}
 
 
