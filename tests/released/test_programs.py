@@ -35,7 +35,11 @@ RUN = {
     "f9e8458b": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "e33a3a07": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "f3e89fc0": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "246489a7": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "246489a7": [
+        "unit/project/test_documentation",
+        "integration/examples/test_readme",
+        "integration/examples/test_examples",
+    ],
 }
 """The test files of each release that run its examples and snippets."""
 
