@@ -4,6 +4,7 @@ import asyncio
 import os
 import re
 import signal
+import sys
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
@@ -25,8 +26,18 @@ DAY = timedelta(days=1)
 
 
 @pytest.fixture(autouse=True)
-def importable_shop(monkeypatch: pytest.MonkeyPatch) -> None:
+def importable_shop(monkeypatch: pytest.MonkeyPatch):
+    """Other tests in this process import a `shop` of their own."""
+
+    def unload() -> None:
+        for name in list(sys.modules):
+            if name.partition(".")[0] == "shop":
+                del sys.modules[name]
+
     monkeypatch.syspath_prepend(ROOT / "examples/shop")
+    unload()
+    yield
+    unload()
 
 
 @pytest.fixture
