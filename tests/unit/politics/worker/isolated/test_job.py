@@ -29,6 +29,7 @@ def new_run(tmp_path, monkeypatch):
     file.write_text("def bill(term): pass")
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setitem(sys.modules, "__main__", types.ModuleType("__main__"))
+    sys.modules.pop("billing", None)  # another test may have imported a module of this name
     bill = importlib.import_module("billing").bill
     assignment = types.SimpleNamespace(
         number=1, tick=None, zone=None, event_fields={}, label="run 1", takeover=False, attempt=1
