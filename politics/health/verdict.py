@@ -266,7 +266,7 @@ def _without_record(status: LeaseStatus, now: float, evidence: Evidence) -> Prob
     if now - status.written >= status.ttl + FIRST_ELECTION_SECONDS:
         text = f"No leader: the store {cause}, and no worker has been elected since."
         return Problem(Reason.LEADERLESS, text, status.written)
-    wait = f" Workers first wait {format_duration(status.ttl)} (lease_ttl)." if status.ttl else ""
+    wait = f" Workers first wait for lease_ttl ({format_duration(status.ttl)})." if status.ttl else ""
     return Problem(Reason.NEWBORN, f"No leader yet: the store {cause}.{wait}")
 
 
