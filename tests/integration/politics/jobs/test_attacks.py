@@ -170,11 +170,19 @@ def test_unexpanded_variable_in_url_is_rejected(kind: str) -> None:
         Queue(f"{kind}://ann@$(HOST)/app")
 
 
-@pytest.mark.parametrize("password", ["hun@ter2/x", "hun/ter2", "hun?ter2", "hun#ter2", "hun%ter2", "hun@ter2"])
+@pytest.mark.parametrize("password", ["hun/ter2", "hun?ter2", "hun#ter2", "hun%ter2"])
 @pytest.mark.parametrize("kind", ["postgresql", "mysql"])
-def test_unescaped_password_is_rejected_without_leaking_it(kind: str, password: str) -> None:
-    if kind == "mysql" and password in ("hun%ter2", "hun@ter2"):  # these are unambiguous
-        return
+def test_unambiguous_password_is_accepted_without_leaking_it(kind: str, password: str) -> None:
+    with Queue(f"{kind}://ann:{password}@127.0.0.1:1/app") as queue:
+        with pytest.raises(StoreUnavailable, match=r"127\.0\.0\.1") as caught:
+            queue.put("job")
+        assert not re.search("hun|ter2", f"{queue!r}{caught.value}{caught.value.__cause__}")
+
+
+@pytest.mark.parametrize(
+    ("kind", "password"), [("postgresql", "hun@ter2/x"), ("postgresql", "hun@ter2"), ("mysql", "hun@ter2/x")]
+)
+def test_ambiguous_password_is_rejected_without_leaking_it(kind: str, password: str) -> None:
     with pytest.raises(BadStoreURL, match="%2F") as caught:
         Queue(f"{kind}://ann:{password}@db.example.com/app")
     assert not re.search("hun|ter2", f"{caught.value}{caught.value.__cause__}")
