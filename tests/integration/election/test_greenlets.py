@@ -1,6 +1,7 @@
 """Leases and workers under gevent and eventlet."""
 
 import contextlib
+import secrets
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -148,7 +149,7 @@ from gevent import monkey
 monkey.patch_all()
 import asyncio, sys
 from politics import Scheduler
-jobs = Scheduler("shop", store=sys.argv[1])
+jobs = Scheduler(sys.argv[2], store=sys.argv[1])
 jobs.every(0.2, name="look")(lambda: print("running loop:", asyncio._get_running_loop(), flush=True))
 jobs.run()
 """
@@ -157,7 +158,8 @@ jobs.run()
 def test_announced_scheduler_leaves_the_thread_without_an_event_loop(tmp_path: Path) -> None:
     """Django's ORM raises in a thread that runs one, and async jobs could not start theirs."""
     store = f"sqlite:///{tmp_path}/leases.db"
-    with python(ANNOUNCED_SCHEDULER, store) as process:
+    name = f"shop-{secrets.token_hex(4)}"
+    with python(ANNOUNCED_SCHEDULER, store, name) as process:
         until(lambda: sum("running loop:" in line for line in process.lines) >= 5, "five runs")
         assert {line for line in process.lines if "running loop:" in line} == {"running loop: None"}
-        until(lambda: politics("status", "--check", "shop", "--store", store).status == 0, "the announcement")
+        until(lambda: politics("status", "--check", name, "--store", store).status == 0, "the announcement")

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import re
+import secrets
 import shutil
 import signal
 import socket
@@ -140,8 +141,9 @@ def test_nagios_and_icinga_checks_report_missing_groups(old_store: str, monkeypa
     checks = re.findall(r"check_politics!(.*)", text)
     assert len(checks) == 2
     for entry in checks:
-        output = politics(*line.replace("$ARG1$", entry).split(), "--store", old_store).out
-        assert re.search(f"{entry.split()[0]}: (Not found|The store has no record)", output)
+        arguments = f"{secrets.token_hex(4)}-{entry}"  # other tests announce the examples' names
+        output = politics(*line.replace("$ARG1$", arguments).split(), "--store", old_store).out
+        assert re.search(f"{arguments.split()[0]}: (Not found|The store has no record)", output)
     options = re.findall(r'"(--[a-z-]+)"', (DEPLOY / "icinga2.conf").read_text())
     assert {*options} == {*re.findall(r"--[a-z-]+", text)}
 
