@@ -43,6 +43,7 @@ MAX_STALE_ENTRIES = 100
 """How many heap entries and subscriptions of ended terms may accumulate before they are cleaned up."""
 STALL_LOG_SECONDS = 1.0
 """The renewer logs a stall if it wakes up more than this much too late."""
+_GIL_ADVICE = "If a job in a thread holds the GIL, give its TokenWorker or Scheduler isolate_runs=True"
 
 
 class LeaseRenewer:
@@ -345,10 +346,26 @@ class LeaseRenewer:
         with self._lock:
             return next((term.ttl for term in self._watches), math.inf)
 
+    def _renew_due_and_report_stall(self) -> float | None:
+        """Call `renew_due`, and warn if a lease expired because that took so long.
+
+        A stall that begins during a request does not make the thread wake up late. It looks like a slow response.
+        """
+        with self._lock:
+            oldest = next(iter(self._watches), None)
+        started = self._clock.now()
+        next_due = self.renew_due()
+        seconds = self._clock.now() - started
+        store_failed = self._polls_paused_until > started
+        if oldest and _can_cost_lease(seconds, oldest.ttl) and not oldest.valid and not store_failed:
+            message = "renewing took %.1f s, long enough to lose a lease: the store is slow or this process stalled. %s"
+            log.warning(message, seconds, _GIL_ADVICE)
+        return next_due
+
     def _run(self) -> None:
         while True:
             self._wake.clear()
-            next_due = self.renew_due()
+            next_due = self._renew_due_and_report_stall()
             if next_due is None:
                 with self._lock:
                     if not self._renewals:
@@ -359,14 +376,19 @@ class LeaseRenewer:
             started = self._clock.now()  # later than `next_due` if the store was slow
             self._clock.wait(self._wake, next_due - started)
             late = self._clock.now() - max(started, next_due)
-            if late > max(STALL_LOG_SECONDS, ttl * 2 / 3):  # a lease is renewed with that much left
+            if _can_cost_lease(late, ttl):
                 message = (
                     "this process stalled for %.1f s, long enough to lose a lease: it was suspended or starved of CPU "
-                    "time. If a job in a thread holds the GIL, give its TokenWorker or Scheduler isolate_runs=True"
+                    "time. %s"
                 )
-                log.warning(message, late)
+                log.warning(message, late, _GIL_ADVICE)
             elif late > STALL_LOG_SECONDS:
                 log.info("this process stalled for %.1f s: it was suspended or starved of CPU time", late)
+
+
+def _can_cost_lease(delay: float, ttl: float) -> bool:
+    """Return whether a delay outlasts what is left of a lease when its renewal is due."""
+    return delay > max(STALL_LOG_SECONDS, ttl * 2 / 3)
 
 
 def _send_renewals(register: Register, renewals: list[Renewal]) -> list[Any | StoreUnavailable | None]:

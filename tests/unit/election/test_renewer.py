@@ -8,7 +8,7 @@ import weakref
 
 import pytest
 
-from election import Candidate, LeasePolicy, LeaseTerm, Lock, ask_to_resign, look
+from election import Candidate, LeasePolicy, LeaseTerm, Lock, StoreUnavailable, ask_to_resign, look
 from election.clock import SystemClock
 from election.record import State
 from election.renewer import LeaseRenewer, _renewers
@@ -45,6 +45,37 @@ def test_stalled_process_is_logged(caplog: pytest.LogCaptureFixture, monkeypatch
     world.renewer._run()
     assert not term.valid
     assert "stalled for 12.0 s" in caplog.text
+
+
+@pytest.mark.parametrize(("seconds", "warnings"), [(12, 1), (7, 0)], ids=["lease lost", "lease kept"])
+def test_stall_during_a_request_is_logged_if_it_costs_the_lease(seconds, warnings, own_log, monkeypatch):
+    world = World()
+    term = world.leader()
+
+    def stalled_poll():
+        world.clock.advance(seconds)
+        return True
+
+    monkeypatch.setattr(term, "is_unchanged", stalled_poll)
+    monkeypatch.setattr(world.clock, "wait", lambda _event, seconds: (term.resign(), world.clock.advance(seconds)))
+    world.clock.advance(1)
+    world.renewer._run()
+    assert own_log.text.count("isolate_runs=True") == warnings
+
+
+def test_request_that_times_out_is_not_logged_as_a_stall(own_log, monkeypatch):
+    world = World()
+    term = world.leader()
+
+    def time_out(swaps):
+        world.clock.advance(12)
+        return [StoreUnavailable("timed out")] * len(swaps)
+
+    monkeypatch.setattr(term.register, "swap_many", time_out)
+    monkeypatch.setattr(world.clock, "wait", lambda _event, seconds: world.clock.advance(max(0, seconds)))
+    world.renewer._run()
+    assert "cannot renew" in own_log.text
+    assert "stalled" not in own_log.text
 
 
 def test_slow_store_is_not_logged_as_a_stall(
