@@ -1,0 +1,61 @@
+"""More jobs are due together than a scheduler has threads."""
+
+import functools
+import threading
+
+import pytest
+
+from politics import Group, Scheduler
+
+JOBS = [f"job{number}" for number in range(20)]
+DUE_SECONDS = 60
+
+
+@pytest.fixture
+def started():
+    return []
+
+
+@pytest.fixture
+def scheduler(fake_clock, started):
+    """Return a function that makes a scheduler with one thread. Its jobs are all due together, and take 1 s each."""
+
+    def work(name):
+        started.append(name)
+        fake_clock.wait(threading.Event(), 1)
+
+    def make(register):
+        jobs = Scheduler("shop", store=register, threads=1)
+        for name in JOBS:
+            jobs.cron("1 0 * * *", name=name)(functools.partial(work, name))
+        return jobs
+
+    return make
+
+
+def test_queued_jobs_are_not_read_again_for_each_free_thread(fake_clock, fake_store, scheduler, started):
+    register = fake_store.link()
+    register.versions = fake_store.link().versions  # this store polls by reading, which must not be counted
+    read = []
+    read_cell = register.read
+    with scheduler(register):
+        fake_clock.advance(DUE_SECONDS - 0.5)
+        register.read = lambda name: read.append(name) or read_cell(name)
+        fake_clock.advance(len(JOBS))
+    assert sorted(started) == sorted(JOBS)
+    assert max(read.count(f"shop/{name}") for name in JOBS) == 2  # when it is due, and when its turn comes
+
+
+def test_queued_jobs_obey_a_pause(fake_clock, fake_store, scheduler, started):
+    group = Group("shop", store=fake_store.link())
+    with scheduler(fake_store.link()):
+        fake_clock.advance(DUE_SECONDS + 2.5)
+        group.pause()
+        fake_clock.advance(len(JOBS))
+    assert len(started) == 3
+
+
+def test_two_processes_share_the_queue_without_idling(fake_clock, fake_store, scheduler, started):
+    with scheduler(fake_store.link()), scheduler(fake_store.link()):
+        fake_clock.advance(DUE_SECONDS + len(JOBS) / 2 - 0.5)
+        assert sorted(started) == sorted(JOBS)
