@@ -81,7 +81,8 @@ def doctor(
         )
         found = [*check_host(probe.measure_host()), *check_network(measured)]
         found += check_store(register, configured, ttl, peers)
-        found += clocks.check_clocks([*clocks.compare(before, probe.read_held_leases(reader, peers))])
+        after = probe.read_after_renewal(reader, peers, before)
+        found += clocks.check_clocks([*clocks.compare(before, after)])
         found += findings.check_records(probe.unreadable(reader, peers))
         found += findings.check_peers(peers, probe.identities(reader, peers), "" if peers else trouble)
         found += check_keys(protection, announcements)

@@ -14,6 +14,12 @@ from politics.worker.cron import ticks
 
 SKEW_THRESHOLD_SECONDS = 2.0
 """Smaller skew is not reported."""
+RENEWAL_SLACK_SECONDS = 1.0
+"""How late a busy leader may renew its lease."""
+USUAL_WAIT_SECONDS = 5.0
+"""The doctor always waits for a renewal that takes at most this long, as with the default lease."""
+LONGEST_WAIT_SECONDS = 25.0
+"""It waits up to this long for a leader whose clock seems to be behind. That covers a lease of one minute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +40,20 @@ class ClockSkew:
     leader: str
     ahead: float
     scheduled: bool
+
+
+def seconds_until_renewal(read: TimedRead, *, has_members: bool) -> float:
+    """Return how long after `read` to read the lease again, or 0 if its renewal is not worth waiting for.
+
+    An old record comes from a leader that is either dead or behind, and only a renewal tells which.
+    """
+    period = read.record.ttl / 3 + RENEWAL_SLACK_SECONDS  # as in `LeasePolicy.renew_every`
+    age = read.started - read.record.at_ms / 1000
+    seems_behind = has_members and age > period
+    limit = LONGEST_WAIT_SECONDS if seems_behind else USUAL_WAIT_SECONDS
+    if period > limit:
+        return 0.0
+    return period
 
 
 def compare(before: Sequence[TimedRead], after: Sequence[TimedRead]) -> Iterator[ClockSkew]:

@@ -35,6 +35,7 @@ class MemcachedServer:
     Attributes:
         error: Why the measurement failed, if it did.
         reached: Whether a connection could be opened.
+        exceeded_timeout: The URL's timeout in seconds, if the error is that it has passed. Otherwise 0.
         round_trips: Response times in seconds.
         processes: The pid and start time that the server reported on each of several connections.
         commands: What is wrong with the commands that leases use; empty if they work.
@@ -50,6 +51,7 @@ class MemcachedServer:
     address: str = field(kw_only=False)
     error: str = ""
     reached: bool = True
+    exceeded_timeout: float = 0.0
     round_trips: tuple[float, ...] = ()
     version: str = ""
     processes: tuple[tuple[str, int], ...] = ()
@@ -83,10 +85,17 @@ def check_memcached_server(server: MemcachedServer, ttl: float, standalone: bool
         return
     if not server.reached:
         remedy = f"{connection_remedy(server.address, server.error)}. No leader can be elected until then"
+        if server.exceeded_timeout:
+            remedy += f". If it is only slow, {_timeout_remedy(server)}"
         yield danger(subject, f"is unreachable: {server.error}", remedy)
         return
+    severity = danger if standalone else advice  # a quorum tolerates one failure
+    if server.exceeded_timeout:
+        text = f"accepts connections, but a request timed out after {server.exceeded_timeout:g} s"
+        remedy = f"if it is slow or far away, {_timeout_remedy(server)}. Otherwise check that this is memcached's port"
+        yield severity(subject, text, remedy)
+        return
     if server.error:
-        severity = danger if standalone else advice  # a quorum tolerates one failure
         yield severity(
             subject, f"accepts connections but does not respond like memcached: {server.error}", BYPASS_PROXY_REMEDY
         )
@@ -104,6 +113,10 @@ def check_memcached_server(server: MemcachedServer, ttl: float, standalone: bool
     if standalone:  # a quorum does not rely on a server's loss counters or uptime
         yield from _check_losses(server, ttl, subject) if server.stats else ()
         yield from _check_clock(server, subject)
+
+
+def _timeout_remedy(server: MemcachedServer) -> str:
+    return f"allow it more seconds in the store URL, as in ?timeout={4 * server.exceeded_timeout:g}"
 
 
 def _check_identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:

@@ -18,6 +18,7 @@ from election.record import State
 from election.stores.memcached.register import MemcachedRegister
 from politics import TokenWorker
 from politics.ops.doctor import checks
+from politics.ops.doctor.clocks import TimedRead, seconds_until_renewal
 from politics.ops.doctor.findings import Level
 from politics.ops.doctor.memcached import DROP_COUNTERS, ClockTick, MemcachedServer, check_memcached_server
 from politics.ops.doctor.network_probe import measure_network
@@ -227,6 +228,9 @@ def test_slow_server_is_not_mistaken_for_a_proxy(fake_server: Callable[[dict[str
     assert status == 1
     assert "timed out" in of_level("danger", findings)
     assert "is not memcached" not in of_level("danger", findings)
+    (remedy,) = [finding["remedy"] for finding in findings if finding["level"] == "danger"]
+    assert "?timeout=0.8" in remedy
+    assert "proxy" not in remedy
 
 
 def test_load_balancer_over_two_servers_is_a_danger(memcached: Memcached, own_memcached: Memcached) -> None:
@@ -267,6 +271,48 @@ def test_clock_skew_of_a_scheduled_leader_is_a_danger(old_store: str, monkeypatc
     worker.stop()
     assert status == 1
     assert re.search(r"leader \S+ is (8\d|90) s ahead", of_level("danger", findings, "wall clock of bills"))
+
+
+def test_leader_whose_clock_is_behind_is_found_on_a_store_that_is_quick_to_measure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("election.cell.wall_ms", lambda: wall_ms() - 600_000)
+    store = f"sqlite:///{tmp_path}/leases.db"
+    worker = TokenWorker(group="bills", store=store, schedule="@yearly", announce=False)
+    worker.start(lambda term: None)
+    try:
+        with contextlib.closing(open_register(store)) as register:
+            until(lambda: (found := look(register, "bills")) and found.state is State.HELD, "a leader")
+        status, findings = doctor("--store", store)
+    finally:
+        worker.stop()
+    assert status == 1
+    assert re.search(r"leader \S+ is (5\d\d|600) s behind", of_level("danger", findings, "wall clock of bills"))
+
+
+@pytest.mark.parametrize(
+    ("ttl", "age", "has_members", "expected"),
+    [
+        (9, 0, False, 4),
+        (9, 600, False, 4),
+        (60, 600, True, 21),
+        (60, 5, True, 0),
+        (60, 600, False, 0),
+        (900, 999, True, 0),
+    ],
+)
+def test_doctor_waits_long_only_for_a_live_group_that_seems_behind(
+    ttl: float, age: float, has_members: bool, expected: float
+) -> None:
+    with (
+        contextlib.closing(open_register(f"memory://wait-{ttl}-{age}-{has_members}")) as register,
+        Candidate(register, "bills", LeasePolicy(ttl=ttl)).campaign(),
+    ):
+        record = look(register, "bills")
+    assert record
+    read_at = record.at_ms / 1000 + age
+    read = TimedRead("bills", record, read_at, read_at)
+    assert seconds_until_renewal(read, has_members=has_members) == expected
 
 
 def test_old_locks_do_not_crowd_out_the_clock_comparison(tmp_path: Path) -> None:
