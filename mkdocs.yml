@@ -11,65 +11,63 @@ nav:
   - Start here:
       - Introduction: README.md
       - Installation: docs/installation.md
-      - Quickstart: docs/quickstart.md
+      - "Quickstart: elect a leader": docs/quickstart.md
       - Schedule the shop's jobs: docs/tutorial-jobs.md
       - Add a service: docs/tutorial-service.md
       - Test the shop: docs/tutorial-tests.md
       - Deploy the shop: docs/tutorial-deploy.md
   - Guides:
-      - Concepts: docs/concepts.md
-      - Leader election:
-          - TokenWorker: docs/token-worker.md
-          - Scheduler: docs/scheduler.md
-          - Web applications: docs/web-applications.md
-          - Schedules: docs/schedules.md
-          - Failures: docs/failures.md
-          - Cron jobs: docs/cron.md
-          - Locks: docs/locks.md
-          - Leases and failover: docs/leases.md
-          - Fencing and idempotency: docs/fencing.md
-          - asyncio: docs/asyncio.md
-          - Celery, APScheduler and others: docs/recipes.md
-          - Testing: docs/testing.md
+      - Concepts and glossary: docs/concepts.md
+      - Jobs:
+          - Run one job with TokenWorker: docs/token-worker.md
+          - Run many jobs with Scheduler: docs/scheduler.md
+          - Cron schedules, time zones and missed runs: docs/schedules.md
+          - Retries, crashes, timeouts and shutdown: docs/failures.md
+          - Isolated runs and child processes: docs/isolation.md
+          - Pause, trigger, backfill or rename a job: docs/controlling-jobs.md
+          - Async jobs and long-running tasks: docs/asyncio.md
+          - Test your jobs and services: docs/testing.md
+      - With your existing tools:
+          - Celery beat, APScheduler, RQ and Huey: docs/recipes.md
+          - Django, Flask and FastAPI: docs/web-applications.md
+          - Run a crontab command on one host: docs/cron.md
+      - Locks and leases:
+          - Distributed locks and semaphores: docs/locks.md
+          - Leases, failover time and guarantees: docs/leases.md
+          - Fencing tokens and idempotency: docs/fencing.md
       - Service discovery:
-          - Service registry: docs/registry.md
-          - Peers and networks: docs/peers.md
-          - HTTP clients: docs/http.md
-          - Borrowing: docs/borrowing.md
-      - Production:
-          - Stores: docs/stores.md
-          - Deployment: docs/deployment.md
-          - Monitoring: docs/monitoring.md
-  - Operations:
-      - First-day problems: docs/first-day.md
-      - Operating a store: docs/store-operations.md
-      - Kubernetes: docs/kubernetes.md
-      - Run history: docs/history.md
-      - On call: docs/on-call.md
-      - Security: docs/security.md
-      - Upgrades: docs/upgrades.md
-      - Platforms: docs/platforms.md
-      - Performance: docs/performance.md
+          - Register and call a service: docs/registry.md
+          - Discovery across clouds, Docker and firewalls: docs/peers.md
+          - "HTTP clients: load balancing and failover": docs/http.md
+          - Borrow a device from a pool: docs/borrowing.md
+  - Production:
+      - Deploy:
+          - Deploy with systemd or Docker: docs/deployment.md
+          - Deploy on Kubernetes: docs/kubernetes.md
+          - Security, TLS and rotating passwords: docs/security.md
+          - Upgrades and compatibility: docs/upgrades.md
+          - Supported platforms: docs/platforms.md
+          - Performance: docs/performance.md
+      - Stores:
+          - Choose a store: docs/stores.md
+          - Set up and maintain a store server: docs/store-operations.md
+          - Store URL options: docs/store-reference.md
+      - Monitor and troubleshoot:
+          - Health checks, alerts, logs and the dashboard: docs/monitoring.md
+          - Run history and tracing: docs/history.md
+          - Troubleshoot a new setup: docs/first-day.md
+          - "On call: fix an alert or incident": docs/on-call.md
   - Advanced:
-      - Shards and buckets: docs/distributing-work.md
-      - Feeds: docs/feeds.md
-      - Job queue and tasks: docs/jobs.md
-      - RabbitMQ: docs/rabbitmq.md
-      - Remote and shared objects: docs/remote-objects.md
+      - Split work into shards or buckets: docs/distributing-work.md
+      - Process a batch on many hosts with a feed: docs/feeds.md
+      - Task queue and background tasks: docs/jobs.md
+      - "RabbitMQ: one elected consumer": docs/rabbitmq.md
+      - Remote and shared objects (RPC): docs/remote-objects.md
       - Tuple spaces and rings: docs/tuples.md
   - Reference:
-      - Command line: docs/cli.md
-      - Worker reference: docs/worker-reference.md
-      - Schedules reference: docs/schedules-reference.md
-      - Failures reference: docs/failures-reference.md
-      - Locks reference: docs/locks-reference.md
-      - Leases reference: docs/leases-reference.md
-      - asyncio reference: docs/asyncio-reference.md
-      - Registry reference: docs/registry-reference.md
-      - Store reference: docs/store-reference.md
-      - Monitoring reference: docs/monitoring-reference.md
-      - Network reference: docs/network-reference.md
-      - Operations reference: docs/operations-reference.md
+      - Command-line reference: docs/cli.md
+      - TokenWorker and Scheduler settings: docs/worker-reference.md
+      - Prometheus metrics and events: docs/monitoring-reference.md
       - Python API:
           - docs/reference/politics.md
           - docs/reference/politics.leading.md
@@ -90,13 +88,13 @@ nav:
       - Examples: examples/README.md
   - Internals:
       - Design: docs/design.md
-      - Proof: docs/proof.md
+      - Safety proof: docs/proof.md
       - Quorum proof: docs/proof-quorum.md
       - Safety testing: docs/safety.md
       - Security testing: tests/security/README.md
       - Contributing: CONTRIBUTING.md
   - Project:
-      - Comparison: docs/comparison.md
+      - Comparison with alternatives: docs/comparison.md
       - Changelog: CHANGELOG.md
       - Security policy: SECURITY.md
       - Coming from Ruby: docs/coming-from-ruby.md
@@ -149,11 +147,19 @@ plugins:
   - offline
   - redirects:
       redirect_maps:  # pages of earlier releases, relative to docs/
+        asyncio-reference.md: asyncio.md
         dashboard.md: monitoring.md#dashboard
+        failures-reference.md: failures.md
+        leases-reference.md: leases.md
+        locks-reference.md: locks.md
         mdns.md: peers.md#mdns-and-dns-sd
+        network-reference.md: peers.md
         no-multicast.md: peers.md#networks-without-multicast
+        operations-reference.md: controlling-jobs.md
         preferred-leader.md: token-worker.md#preferring-a-leader
         providers.md: registry.md
+        registry-reference.md: registry.md
+        schedules-reference.md: schedules.md
         troubleshooting.md: on-call.md
   - autorefs: {resolve_closest: true}
   - mkdocstrings:

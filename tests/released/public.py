@@ -53,7 +53,7 @@ mysql://user:password@HOST:1,HOST:2/x?timeout=1&ssl=true&ca=FILE&cert=FILE&key=F
 memcached://HOST?prefix=x sqlite:///x.db?prefix=x redis://HOST?replicas=2
 redis+sentinel://user:password@HOST:1,HOST:2/x/2 rediss+sentinel://HOST:1,HOST:2/x
 """
-"""URLs that cover every option in docs/store-operations.md. Opening a store does not connect to it."""
+"""URLs that cover every option in docs/store-reference.md. Opening a store does not connect to it."""
 NON_LITERAL = "..."
 """Stands for a default that is not a simple literal."""
 IGNORED_METHODS = {

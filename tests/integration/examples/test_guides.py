@@ -126,10 +126,10 @@ class TestFailures:
         (tmp_path / "label-printer").chmod(0o700)
         monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
         monkeypatch.chdir(tmp_path)
-        recipe("failures", "Start other programs from a job").print_labels()
+        recipe("isolation", "Start other programs from a job").print_labels()
         assert (tmp_path / "labels").read_text() == "order 1\norder 2\n"
 
-        page = recipe("failures", "Keep a helper between runs")
+        page = recipe("isolation", "Keep a helper between runs")
         exit_handlers: list[Callable[[], None]] = []
         page.atexit = SimpleNamespace(register=exit_handlers.append)
         with page.shared_printer() as printer:
@@ -211,7 +211,7 @@ class TestSchedules:
 
     def test_last_success_ignores_a_later_failure(self, test: Rehearsal) -> None:
         page = recipe("schedules", "Find the time of the last success")
-        shop = recipe("schedules", "Cron schedules")
+        shop = recipe("schedules", "Cron schedules, time zones and missed runs")
         shop.print.side_effect = [None, None, ConnectionError]
         assert page.last_billing() is None
         for night in range(3):
@@ -221,7 +221,7 @@ class TestSchedules:
 
     def test_trigger_reports_the_result(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv("POLITICS_STORE", f"sqlite:///{tmp_path}/leases.db")
-        page = recipe("schedules", "Trigger or pause a job from Python")
+        page = recipe("controlling-jobs", "Trigger or pause a job from Python")
         send = Mock(side_effect=[None, None, ConnectionError("no answer")])
         jobs = Scheduler("shop", announce=False)
         jobs.cron(["@start", "0 0 29 2 *"], name="send_orders")(lambda: send())
