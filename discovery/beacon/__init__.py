@@ -9,6 +9,8 @@ departs from the RFCs, for fast start-up and crash detection:
   is announced three times, 225 ms apart. Neither observes the RFC's rate limits.
 - Beacons exchange two private messages, "who is there?" and "gone", as TXT records under `_to_politics._tcp`, which
   browsers ignore. A standard query can take over a second, and a new registry listens for only 0.4 s.
+- The RFC spaces queries at least a second apart. A beacon sends each query twice, 125 ms apart. On a network with fewer
+  than 40 announcements, a new client that is still waiting sends up to four more, 250 ms apart, in its first 3 seconds.
 - It asks only multicast questions, because unicast responses are ignored on Linux. Multicast responses are accepted
   from any source port.
 - Unicast replies go only to on-link hosts, at most 100 per second per socket, and their TTL is not capped.
@@ -263,6 +265,10 @@ class Beacon:
 
     def __repr__(self) -> str:
         return f"<Beacon on {self.interfaces or 'all interfaces'}, {'on' if self._engine else 'off'}>"
+
+    def _requery_while(self, is_waiting: Callable[[], bool]) -> None:
+        """Call this after `browse` to make up for lost replies. `is_waiting` runs on the beacon's thread."""
+        self._on_loop(lambda engine: engine.requery_while(is_waiting))
 
     def _add(self, local: LocalAnnouncement) -> Announcement:
         self._check_started()

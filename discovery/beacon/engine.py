@@ -20,7 +20,7 @@ import re
 import secrets
 import socket
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,6 +32,9 @@ from discovery.beacon.network import MdnsNetwork
 from discovery.beacon.timing import (
     LARGE_NETWORK_ANNOUNCEMENTS,
     MAX_REPLY_DELAY_SECONDS,
+    MAX_REQUERIES,
+    REQUERY_SECONDS,
+    REQUERY_WINDOW_SECONDS,
     next_heartbeat_seconds,
     record_ttl_seconds,
     reply_cooldown_seconds,
@@ -353,6 +356,22 @@ class Engine:
         """Query if the network is small and no other beacon has. Replies are multicast, so any query serves us too."""
         if len(self.cache.known) < LARGE_NETWORK_ANNOUNCEMENTS and not self.cache.last_query:
             self.query_all()
+            self.requery_while(lambda: bool(self.cache.watchers))
+
+    def requery_while(self, is_waiting: Callable[[], bool]) -> None:
+        """Follow a first query with a few more, whenever `is_waiting()` in the next seconds, on a small network.
+
+        A beacon replies only once to a query and its retransmission, so it takes a new query to replace a lost reply.
+        """
+
+        def requery(elapsed: float, queries_left: int) -> None:
+            if is_waiting() and len(self.cache.known) < LARGE_NETWORK_ANNOUNCEMENTS:
+                self.query_all()
+                queries_left -= 1
+            if queries_left and elapsed < REQUERY_WINDOW_SECONDS:
+                self.loop.call_later(REQUERY_SECONDS, requery, elapsed + REQUERY_SECONDS, queries_left)
+
+        self.loop.call_later(REQUERY_SECONDS, requery, REQUERY_SECONDS, MAX_REQUERIES)
 
     def query_all(self) -> None:
         """Query all beacons for their announcements. The query is sent twice, in case a packet is lost.

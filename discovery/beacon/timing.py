@@ -30,6 +30,14 @@ MAX_REPLY_COOLDOWN_SECONDS = 0.3
 """Must stay below the 0.4 s for which a registry listens before it claims a name."""
 QUERY_TIMEOUT_SECONDS = 0.9
 """Every beacon replies to a query within this time."""
+REQUERY_SECONDS = 0.25
+"""The interval between a new browser's queries, while it waits.
+
+Four queries fit into a lookup's default second. The last is late enough for an Avahi reflector, which drops a record
+that it has forwarded in the past 0.5 s."""
+MAX_REQUERIES = 4
+REQUERY_WINDOW_SECONDS = HEARTBEAT_SECONDS
+"""For how long a browser counts as new. After that, heartbeats keep its cache complete."""
 MAX_REPLY_DELAY_SECONDS = 1.3
 """How long zeroconf may queue a reply (1.2 s, plus a margin). The reply carries the records from when it was queued."""
 

@@ -100,9 +100,11 @@ class ServiceConsumer:
     def services(self, template: Fields = (None, None, None, None)) -> list[Service]:
         """Return the known services in alphabetical order, including those on loan but not unhealthy ones.
 
-        A registry that has just started takes up to a second to discover them all.
+        A registry that has just started takes up to a second to discover them all. If the network loses packets, call
+        this once before you wait, which makes the registry repeat its query.
         """
         self.start()
+        self._view.note_listing()
         return sorted(known.service for known in self._view.offers(template) if not known.unhealthy)
 
     def providers(self, url: str | None = None, *, loans: bool = False) -> list[Provider]:
@@ -112,6 +114,7 @@ class ServiceConsumer:
         also queries the owners of borrowed services for `holder`, `since` and `waiting`, with a timeout of one second.
         """
         self.start()
+        self._view.note_listing()
         offers = self._view.offers() if url is None else self._view.providers(ServiceQuery.parse(url))
         providers = self._borrowing.describe(offers) if loans else [offer.provider for offer in offers]
         return sorted(providers, key=lambda provider: (provider.service[:2], provider.device, provider.service))

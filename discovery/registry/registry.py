@@ -145,10 +145,10 @@ class Registry(ServiceConsumer):
         self._server: Server = protection.server(
             port=port, advertise=advertise, interfaces=interfaces, client=self._client, keep=keep
         )
-        self._transport = transport = self._make_transport(store, ring, heartbeat)
+        view = ServiceView()
+        self._transport = transport = self._make_transport(store, ring, heartbeat, view)
         self._server.toward = transport.hosts
 
-        view = ServiceView()
         finder = Finder(view, transport, self._client, max(1.0, heartbeat), interfaces, self.start)
         borrowing = Borrowing(view, transport, self._client, status_client=protection.client())
         ServiceConsumer.__init__(self, view, finder, borrowing)
@@ -388,7 +388,9 @@ class Registry(ServiceConsumer):
     def __repr__(self) -> str:
         return f"<Registry of {self.app} on {self._transport.where}, offering {len(self._publisher.offers)}>"
 
-    def _make_transport(self, store: str | Register | None, ring: str | None, heartbeat: float) -> OfferTransport:
+    def _make_transport(
+        self, store: str | Register | None, ring: str | None, heartbeat: float, view: ServiceView
+    ) -> OfferTransport:
         if store is not None:
             from discovery.registry.store_transport import StoreTransport  # most registries need no store
 
@@ -396,7 +398,7 @@ class Registry(ServiceConsumer):
         if ring is not None:
             client = self._protection.client(shared_key=self._protection.ring_key, timeout=RING_TIMEOUT_SECONDS)
             return RingTransport(ring, client, self._on_announcement, heartbeat)
-        return MulticastTransport(self._interfaces, self._on_announcement, heartbeat)
+        return MulticastTransport(self._interfaces, self._on_announcement, heartbeat, view.is_awaited)
 
     def _claim(self, draft: Offer, target: Any, expires: Expiry, unhealthy: str | None) -> Offer:
         """Publish a service. If a crashed provider still has its name, evict that provider and try again."""

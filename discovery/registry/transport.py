@@ -76,16 +76,21 @@ class OfferTransport(Protocol):
 
 
 class MulticastTransport:
-    """An `OfferTransport` over mDNS."""
+    """An `OfferTransport` over mDNS. Just after its start, it repeats its query while `is_waiting()`."""
 
     hosts = ()
 
     def __init__(
-        self, interfaces: Sequence[str] | None, on_announcement: AnnouncementHandler, heartbeat: float
+        self,
+        interfaces: Sequence[str] | None,
+        on_announcement: AnnouncementHandler,
+        heartbeat: float,
+        is_waiting: Callable[[], bool],
     ) -> None:
         self._network = "the local network" if interfaces is None else f"the network of {', '.join(interfaces)}"
         self._beacon = Beacon(interfaces, period=heartbeat)
         self._on_announcement = on_announcement
+        self._is_waiting = is_waiting
         self._announced: dict[str, Announcement] = {}
 
     def start(self) -> None:
@@ -98,6 +103,7 @@ class MulticastTransport:
                 f"{exc}. Without multicast, use your lease store, Registry(store='…'), or run `politics ring` on a "
                 "reachable host and use Registry(ring='host:port')"
             ) from exc
+        self._beacon._requery_while(self._is_waiting)
 
     @property
     def where(self) -> str:

@@ -121,6 +121,7 @@ class ServiceView:
         self._undelivered: deque[tuple[list[OfferWatch[Any]], Offer | None, Offer | None]] = deque()  # (to, old, new)
         self._wakeups: set[threading.Event] = set()
         self._delivering = False  # whether a thread is delivering them
+        self._wants_all = False
         self._closed = False
         self._lock = threading.Lock()
 
@@ -248,6 +249,7 @@ class ServiceView:
     def follow(self, kind: type[W], template: Fields) -> W:
         """Return a watch of the given class."""
         watch = kind(template, self._unwatch)
+        self.note_listing()
         with self._lock:
             self._undelivered.extend(([watch], None, offer) for offer in self._offers.values())
             if self._closed:
@@ -267,6 +269,14 @@ class ServiceView:
         finally:
             with self._lock:
                 self._wakeups.discard(wakeup)
+
+    def note_listing(self) -> None:
+        """Record that the application wants all offers. Unlike a lookup, it cannot tell when one is missing."""
+        self._wants_all = True
+
+    def is_awaited(self) -> bool:
+        """Return whether a lookup, a borrower or a listing may be waiting for an offer that has not arrived."""
+        return self._wants_all or bool(self._wakeups)
 
     @property
     def closed(self) -> bool:

@@ -32,6 +32,7 @@ class MdnsListener:
         self._beacon = Beacon(interfaces(), period=heartbeat()).start()
         self._started_at = clock.now()  # don't count the time spent opening sockets
         self._beacon.browse(ANNOUNCEMENT_KIND, self._on_sighting)
+        self._beacon._requery_while(lambda: not self._has_waited)
 
     def peers(self, *, thorough: bool) -> list[Peer]:
         """Return the members. The first call blocks until they have had time to reply (`listen_deadline`).

@@ -286,7 +286,7 @@ def test_two_missed_heartbeats_trigger_a_query_on_small_networks(others: int, qu
 
 @pytest.mark.parametrize(
     ("others", "kind", "queries"),
-    [(0, "ring", 2), (1, "ring", 2), (LARGE_NETWORK_ANNOUNCEMENTS, "ring", 0), (1, "", 0)],
+    [(0, "ring", 5), (1, "ring", 5), (LARGE_NETWORK_ANNOUNCEMENTS, "ring", 0), (1, "", 0)],
 )
 def test_unhurried_browser_queries_only_small_unqueried_networks(others: int, kind: str, queries: int) -> None:
     network = Network()
@@ -294,8 +294,45 @@ def test_unhurried_browser_queries_only_small_unqueried_networks(others: int, ki
     for number in range(others):
         network.receive(text(1, name=f"{kind}-{number:016x}"))
     assert not network.sent
-    network.loop.run(until=2.0)
-    assert len(network.sent) == queries
+    network.loop.run(until=60.0)
+    assert len(query_times(network)) == queries
+
+
+def query_times(network: Network) -> list[float]:
+    """Return when each distinct query was first sent."""
+    first_sent: dict[str, float] = {}
+    for sent_at, name, _ in network.sent:
+        first_sent.setdefault(name, sent_at)
+    return list(first_sent.values())
+
+
+@pytest.mark.parametrize(
+    ("waits_from", "waits_until", "expected"),
+    [
+        (0.0, 60.0, [0.25, 0.5, 0.75, 1.0]),
+        (0.0, 0.1, []),
+        (0.0, 0.6, [0.25, 0.5]),
+        (1.6, 60.0, [1.75, 2.0, 2.25, 2.5]),
+        (2.9, 60.0, [3.0]),
+        (3.1, 60.0, []),
+    ],
+)
+def test_new_browser_queries_again_while_it_waits(waits_from: float, waits_until: float, expected: list[float]) -> None:
+    network = Network()
+    network.engine.requery_while(lambda: waits_from <= network.loop.time < waits_until)
+    network.loop.run(until=60.0)
+    assert query_times(network) == expected
+    assert not network.loop.due
+
+
+def test_new_browser_stops_querying_once_the_network_proves_large() -> None:
+    network = Network()
+    network.engine.requery_while(lambda: True)
+    network.loop.run(until=0.3)
+    for number in range(LARGE_NETWORK_ANNOUNCEMENTS):
+        network.receive(text(1, name=f"ring-{number:016x}"))
+    network.loop.run(until=60.0)
+    assert query_times(network) == [0.25]
 
 
 def test_announcement_is_registered_with_a_name_a_host_and_a_port() -> None:
