@@ -2,7 +2,7 @@
 
 from griffe import Class, Extension, Module
 
-FIRST = ["TokenWorker", "Term"]
+FIRST = ["TokenWorker", "Scheduler", "Lock", "Registry", "Term"]
 
 
 class Reference(Extension):

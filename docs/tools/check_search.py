@@ -20,7 +20,7 @@ GUIDES = {
     "Django": "web-applications",
     "preload": "web-applications",
     "cancel": "on-call",
-    "timeout": "token-worker",
+    "timeout": "failures",
     "logging": "web-applications",
 }
 

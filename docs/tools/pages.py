@@ -19,6 +19,8 @@ LINK = re.compile(r"\]\(([^)#\s:]+)(?:#[^)]*)?\)")
 """A link to another file of the repository."""
 ASSET = re.compile(r"<(?:script|img|iframe|link rel=\"?(?:stylesheet|preconnect|icon))\b[^>]*=\"?(?:https?:)?//[^>]*")
 """A tag that makes the browser load an external resource."""
+CHECKOUT_NOTE = re.compile(r"^In a checkout, .*?\n\n", re.MULTILINE | re.DOTALL)
+"""The paragraph of an API page that stands in for the docstrings, which only the built page shows."""
 SEARCH_BOOST = {
     "Start here": 0.5,
     "Advanced": 0.5,
@@ -77,10 +79,11 @@ def _site_file(name: str, config: MkDocsConfig) -> File:
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> str:
-    """Rank other pages below the guides in search, and unescape `|` in inline code for Python-Markdown."""
+    """Rank other pages below the guides in search, drop `CHECKOUT_NOTE`, and unescape `|` in inline code."""
     section = page.ancestors[-1].title if page.ancestors else None
     if "/reference/" in page.file.src_uri:
         page.meta["search"] = {"boost": 0.1}
+        markdown = CHECKOUT_NOTE.sub("", markdown)
     elif section in SEARCH_BOOST:
         page.meta["search"] = {"boost": SEARCH_BOOST[section]}
     if isinstance(page.file, SourceFile):

@@ -1,4 +1,4 @@
-"""Scheduled jobs, metrics and readiness in a FastAPI application.
+"""Scheduled jobs, metrics and a health check in a FastAPI application.
 
     uvicorn --app-dir examples/web fastapi_shop:app --workers 2
     politics trigger shop/send_reports
@@ -42,6 +42,6 @@ def metrics() -> Response:
     return Response(monitor.metrics(), media_type="text/plain")
 
 
-@app.get("/readyz")
-def ready() -> Response:
+@app.get("/jobs/health")  # for an alert, not for a load balancer: it fails during a store outage
+def jobs_health() -> Response:
     return Response(status_code=200 if monitor.ready else 503)

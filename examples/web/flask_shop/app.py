@@ -1,4 +1,4 @@
-"""Scheduled jobs, metrics and readiness in a Flask application. `gunicorn.conf.py` starts and stops the jobs.
+"""Scheduled jobs, metrics and a health check in a Flask application. `gunicorn.conf.py` starts and stops the jobs.
 
     cd examples/web/flask_shop
     gunicorn app:app --workers 2
@@ -34,6 +34,6 @@ def metrics() -> Response:
     return Response(monitor.metrics(), mimetype="text/plain")
 
 
-@app.get("/readyz")
-def ready() -> Response:
+@app.get("/jobs/health")  # for an alert, not for a load balancer: it fails during a store outage
+def jobs_health() -> Response:
     return Response(status=200 if monitor.ready else 503)

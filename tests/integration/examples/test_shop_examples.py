@@ -88,7 +88,7 @@ def test_recipe(framework: str, store: str, tmp_path: Path, monkeypatch: pytest.
         django("migrate")  # its system checks import the jobs
         assert not (tmp_path / "leases.db").exists(), "a management command must not start the jobs"
     with serving(command.format(port=port)) as server:
-        until(lambda: get(port, "/readyz"), "readiness")
+        until(lambda: get(port, "/jobs/health"), "healthy jobs")
         until(lambda: politics("trigger", JOB, "--wait", DEADLINE).status == 0, "a run")
         until(lambda: scrape(port).get("politics_slots_total") == 1, "the run to be counted")
 
