@@ -17,7 +17,8 @@ from election.durations import Duration, total_seconds
 from politics.leading.leader_loop import LeaderLoop, Options, wait_until_near_expiry
 from politics.runtime.daemon import process, reject_concurrent_start
 from politics.runtime.error_text import safe_repr
-from politics.runtime.life_cycle import prepare_start, stop_life_cycles
+from politics.runtime.life_cycle import stop_life_cycles
+from politics.runtime.refusals import prepare_start
 from politics.runtime.user_code import user_code
 from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 

@@ -21,7 +21,7 @@ from politics.metrics.families import Sample, as_families
 from politics.metrics.store_check import StoreCheck
 from politics.monitoring.shared_samples import BUSY_TIMEOUT_SECONDS, Samples, SharedSamples, remove_abandoned_files
 from politics.monitoring.workers import Runnable, leases_of
-from politics.runtime.daemon import life_cycle_of, store_of, subscribe
+from politics.runtime.daemon import is_running, life_cycle_of, store_of, subscribe
 from politics.runtime.life_cycle import LifeCycle
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
@@ -63,7 +63,8 @@ class Monitor:
         leases = [name for worker in workers for name in leases_of(worker)]
         if len(set(leases)) < len(leases):
             raise BadPolicy(f"Two workers use the group {max(leases, key=leases.count)!r}. Rename one")
-        if running := [worker for worker in workers if worker.running]:
+        running = [worker for worker in workers if is_running(worker)]
+        if running:
             raise RuntimeError(f"{running[0]!r} is already running. Create the Monitor before starting it")
         try:
             remove_abandoned_files()

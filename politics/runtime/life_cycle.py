@@ -29,7 +29,7 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterable
-from typing import Protocol, Self
+from typing import TYPE_CHECKING, Protocol, Self
 
 from election import LeaseTerm, Register
 from election.clock import Clock, SystemClock
@@ -50,6 +50,9 @@ from politics.runtime.supervisor import JobSupervisor
 from politics.runtime.time_limits import Stoppable, StopReason
 from politics.runtime.user_code import add_error_hint, main_thread_ended, user_code
 
+if TYPE_CHECKING:
+    from politics.runtime.refusals import Setup
+
 log = logging.getLogger("politics")
 contain_handler_errors(["politics", "election"])  # a worker may log before its life cycle begins
 
@@ -57,8 +60,6 @@ EXIT_TIMED_OUT = 124
 """The exit status when a job did not return in time. `timeout` and `politics lock` use the same one."""
 MAX_UNWIND_SECONDS = 10.0
 """With `finish_on_stop`, the longest wait for a job that used up its grace period and was then interrupted."""
-MAX_LOGIN_SECONDS = 60.0
-"""The longest wait for a refused life cycle to end. The store's timeouts normally end its last login much sooner."""
 
 
 class EventLoop(Protocol):
@@ -117,7 +118,9 @@ class LifeCycle:
         self.was_refused = False
         """Whether it has been `refused` since the application last started it."""
         self.seen_as_stopped = False
-        """Whether its worker's `running` has returned False because it was `refused`. See `end_replaced`."""
+        """Whether its worker's `running` has returned False because it was `refused`. See `refusals.py`."""
+        self.setup: Setup | None = None
+        """What its worker was started with, if that is a `Daemon`."""
         self._suspended_when_refused = list[tuple[Callable[[], object], Callable[[], object]]]()
         self.loop: EventLoop | None = None
         """The shared event loop, if this life cycle has async jobs."""
@@ -177,6 +180,11 @@ class LifeCycle:
     def alive(self) -> bool:
         """Whether the life cycle's thread is alive. An abandoned job may outlive it."""
         return self.thread.is_alive() and not self._forked()
+
+    @property
+    def stopping(self) -> bool:
+        """Whether it has been asked to stop."""
+        return self._stop.is_set()
 
     @property
     def refused(self) -> bool:
@@ -407,45 +415,6 @@ def stop_life_cycles(life_cycles: Iterable[LifeCycle], reason: str, grace: float
         grace: the longest wait in seconds (default: each life cycle's own `grace`).
     """
     return _give_up_all(_stop_and_wait(life_cycles, reason, grace))
-
-
-def end_retries(life_cycle: LifeCycle | None) -> None:
-    """Stop a life cycle that is `refused`.
-
-    To the application it has stopped already, so its worker may be set up again.
-    """
-    if life_cycle and life_cycle.refused and not life_cycle.is_inside():
-        stop_life_cycles([life_cycle], "asked to stop", MAX_LOGIN_SECONDS)
-
-
-def end_replaced(new: LifeCycle) -> None:
-    """End the retries of the refused life cycles that a new worker of the same kind and group replaces.
-
-    An application that finds `running` false may start a new object without stopping the old one. The old ones would
-    pile up, and later run jobs that nobody can stop. Workers that are merely started side by side all keep trying.
-    """
-    for old in started_life_cycles():
-        is_same_job = type(old) is type(new) and old.group == new.group
-        if is_same_job and old.seen_as_stopped and old.refused and old.alive:
-            log.warning("%s: a new %s replaces the one that the store has refused", new.group, new.kind)
-            end_retries(old)
-
-
-def prepare_start(previous: LifeCycle | None, subject: object, *, unattended: bool) -> LifeCycle | None:
-    """Make sure that a start leaves a worker with only one life cycle. Return the `previous` one if it is to carry on.
-
-    An application may restart a worker that it has seen refused, and cannot know that it has recovered meanwhile.
-
-    Raises:
-        RuntimeError: the worker, which the message calls `subject`, is already running.
-    """
-    end_retries(previous)
-    if previous is None or not previous.alive:
-        return None
-    if previous.was_refused and unattended and not previous._stop.is_set():
-        previous.was_refused = False
-        return previous
-    raise RuntimeError(f"{subject!r} is already running")
 
 
 def end_children_at_exit(life_cycles: Iterable[LifeCycle], more_children: Callable[[], set[int]] = set) -> None:
