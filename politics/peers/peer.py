@@ -274,6 +274,11 @@ def distinct_stores(peers: Iterable[Peer]) -> set[str]:
     return {peer.store for peer in peers if peer.store}
 
 
+def have_one_url(peers: Iterable[Peer]) -> bool:
+    """Return whether these peers announce the same store URL. Those that announce none are ignored."""
+    return len({peer.store_url for peer in peers if peer.store_url}) == 1
+
+
 def disagreements(peers: Sequence[Peer]) -> dict[str, dict[str, list[Peer]]]:
     """Return the settings in which the members of one group differ, and for each value the members that have it."""
     found: dict[str, dict[str, list[Peer]]] = {setting: {} for setting in Timing._fields}

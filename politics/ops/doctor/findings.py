@@ -6,7 +6,7 @@ import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from politics.peers.peer import Peer, describe_differing_jobs, disagreements, distinct_stores
+from politics.peers.peer import Peer, describe_differing_jobs, disagreements, distinct_stores, have_one_url
 from politics.peers.timing import REMEDIES
 
 MAX_LISTED_NAMES = 10  # names listed in one finding
@@ -92,7 +92,7 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
             yield danger(
                 f"peers of {group}",
                 f"use {len(named)} stores, each with its own leader (split brain): {places}",
-                "configure the same store everywhere, or use different group names",
+                _split_remedy(members),
             )
         elif named and ours.get(group, named[0]) != named[0]:
             elsewhere.setdefault(named[0], []).append(group)
@@ -103,6 +103,12 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
             f"use a different store: {_processes_using(members, store)}",
             "configure their store before starting one of their workers here",
         )
+
+
+def _split_remedy(members: Sequence[Peer]) -> str:
+    if have_one_url(members):
+        return "their URL leads to a different store on each host: point them all at one server"
+    return "configure the same store everywhere, or use different group names"
 
 
 def _check_timing(group: str, members: Sequence[Peer]) -> Iterator[Finding]:

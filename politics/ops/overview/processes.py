@@ -33,7 +33,7 @@ class LiveProcesses:
         self._snapshot = snapshot
         self.members: dict[str, list[Peer]] = {}
         self.schedulers: dict[str, list[Peer]] = {}
-        for peer in with_current_identity(discovered, register, snapshot):
+        for peer in with_current_identity(discovered, register, snapshot, roster):
             by_name = self.schedulers if isinstance(peer, SchedulerPeer) else self.members
             by_name.setdefault(display_name(peer), []).append(peer)
 
@@ -69,7 +69,7 @@ class LiveProcesses:
 
     @cached_property
     def _in_roster(self) -> list[Peer]:
-        return with_current_identity(self._roster.read(), self._register, self._snapshot)
+        return with_current_identity(self._roster.read(), self._register, self._snapshot, self._roster)
 
     def _use_this_store(self, peers: list[Peer]) -> bool:
         """Return whether any of these peers announces the identity of our store."""

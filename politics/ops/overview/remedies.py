@@ -6,6 +6,7 @@ from politics.health.status import JobKind
 from politics.health.verdict import Problem, Reason, forget_advice
 from politics.ops.overview.row import Row
 from politics.ops.overview.wording import iso_tick
+from politics.peers.peer import have_one_url
 
 
 def repair_command(row: Row) -> str:
@@ -24,8 +25,12 @@ def remedy(problem: Problem, row: Row) -> str:
     match problem.reason:
         case Reason.STORE:
             return "Run `politics doctor`."
+        case Reason.SPLIT if have_one_url(row.members or row.processes):
+            return "Their URL leads to a different store on each host. Point them all at one server."
         case Reason.SPLIT:
             return "Restart them with the same store URL."
+        case Reason.ELSEWHERE if _has_their_url(row):
+            return "Their URL leads to a different store on this host. Point them and this check at one server."
         case Reason.ELSEWHERE:
             return "Give them and this check the same store URL."
         case Reason.LEADERLESS | Reason.SHARDS | Reason.LATE:
@@ -37,6 +42,18 @@ def remedy(problem: Problem, row: Row) -> str:
                 return f"Run `politics pause {name}` until the cause is fixed, and then `{command}`."
             return f"Run `politics pause {name}` until the cause is fixed."
     return ""
+
+
+def _has_their_url(row: Row) -> bool:
+    """Return whether all members announce the server address that the observer uses."""
+    theirs = {_address(peer.store_url) for peer in row.members or row.processes}
+    return theirs == {_address(row.store)}
+
+
+def _address(url: str) -> str:
+    """Return a URL's hosts and path. Members announce neither their user nor options such as `timeout`."""
+    after_scheme = url.partition("://")[2]
+    return after_scheme.partition("?")[0].rpartition("@")[2]
 
 
 def _without_a_run(row: Row) -> str:

@@ -1,10 +1,11 @@
 """Tells a store that was just restarted or flushed from a different store. Members know the identity of neither."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 
 from election import Register, StoreUnavailable
-from election.stores import is_network_store, public_url
+from election.stores import public_url, store_kind
 from election.stores.prefix import adapter_of
 from politics.ops.overview.snapshot import PollCache
 from politics.peers.directory import is_shared
@@ -18,57 +19,86 @@ RECENT_RESTART_MINUTES = 10
 
 
 def started_within(register: Register, seconds: float) -> bool:
-    """Return whether the store is a server that was started or flushed in the last `seconds`, if that is known."""
-    if not is_network_store(register):
+    """Return whether one of the store's servers is known to have been started or flushed in the last `seconds`.
+
+    Only memcached tells its age. `Register.remembers` does not: on most stores it measures the age of our connection.
+    """
+    if store_kind(register) != "memcached":
         return False
-    seconds_since_emptied = getattr(adapter_of(register), "seconds_since_emptied", None)
+    servers = getattr(adapter_of(register), "servers", ())
     try:
-        if seconds_since_emptied:  # memcached, which `remembers` nothing in its first seconds or after any flush
-            return bool(seconds_since_emptied() < seconds)
-        # A store that evicts, or is behind a proxy, vouches for no period at all.
-        return not register.remembers(seconds) and register.remembers(0.0)
+        youngest = min((server.seconds_since_emptied() for server in servers), default=math.inf)
     except StoreUnavailable:
         return False
+    return youngest < seconds
 
 
 def restart_note(register: Register) -> str:
-    """Return a note that explains missing runs and leaders after a restart; empty if there was none."""
+    """Return a note that explains missing runs and leaders after a restart; empty if none is known."""
     if started_within(register, 60.0 * RECENT_RESTART_MINUTES):
         return f"The store was started, flushed or restarted in the last {RECENT_RESTART_MINUTES} minutes."
     return ""
 
 
-def with_current_identity(peers: Sequence[Peer], register: Register, snapshot: PollCache) -> list[Peer]:
-    """Correct the identity that our store's users announce, if the store has just got a new one."""
+def with_current_identity(
+    peers: Sequence[Peer], register: Register, snapshot: PollCache, roster: RosterReader | None = None
+) -> list[Peer]:
+    """Correct the identity that our store's users announce, if the store has just got a new one.
+
+    A caller that polls passes its `roster`, which then reads only what has changed.
+    """
+    roster = roster or RosterReader(register)
     try:
-        outdated = _users_of(register, _unaware_of_restart(peers, register, snapshot))
+        differing = [peer for peer in peers if peer.store and peer.store != snapshot.identity(peer.group)]
+        if store_kind(register) == "memcached":
+            outdated = _outdated_by_age(differing, register, snapshot, roster)
+        else:
+            outdated = _outdated_by_roster(differing, register, roster)
     except StoreUnavailable:  # the rows report it
         return list(peers)
     corrected = {peer: replace(peer, store=snapshot.identity(peer.group)) for peer in outdated}
     return [corrected.get(peer, peer) for peer in peers]
 
 
-def _unaware_of_restart(peers: Sequence[Peer], register: Register, snapshot: PollCache) -> list[Peer]:
-    """Return the peers whose group is on a server that has just restarted, and that announce another identity."""
+def _outdated_by_roster(differing: Sequence[Peer], register: Register, roster: RosterReader) -> list[Peer]:
+    """Return the peers that announce a former identity of this store: one that a peer in its roster announces.
+
+    An equal URL proves nothing, because `localhost` names another server on each host.
+    """
+    former_identities = {peer.store for peer in _listed_in(register, roster, differing)}
+    return [peer for peer in differing if peer.store in former_identities]
+
+
+def _outdated_by_age(
+    differing: Sequence[Peer], register: Register, snapshot: PollCache, roster: RosterReader
+) -> list[Peer]:
+    """Return the peers whose group is on a memcached that has just restarted, and that have its URL or are listed.
+
+    The roster alone proves nothing here: a peer with another list of servers may keep its group on another one.
+    """
+    restarted = _on_restarted_server(differing, register, snapshot)
+    addresses = ("", public_url(register))  # a peer that was found in the store announces no address
+    at_our_address = [peer for peer in restarted if peer.store_url in addresses]
+    at_another_address = [peer for peer in restarted if peer.store_url not in addresses]
+    return at_our_address + _listed_in(register, roster, at_another_address)
+
+
+def _on_restarted_server(peers: Sequence[Peer], register: Register, snapshot: PollCache) -> list[Peer]:
+    """Return the peers whose group is on a server that has just restarted."""
     has_restarted: dict[str, bool] = {}  # by identity, so that each server is asked once
-    unaware = []
+    found = []
     for peer in peers:
-        if not peer.store:
-            continue
         identity = snapshot.identity(peer.group)
-        if peer.store == identity:
-            continue
         if identity not in has_restarted:
             has_restarted[identity] = started_within(register.shard(peer.group), STALE_IDENTITY_SECONDS)
         if has_restarted[identity]:
-            unaware.append(peer)
-    return unaware
+            found.append(peer)
+    return found
 
 
-def _users_of(register: Register, peers: Sequence[Peer]) -> set[Peer]:
-    """Return the peers that announce this store's address, or are listed in it and have another name for it."""
-    addresses = ("", public_url(register))  # a peer that was found in the store announces no address
-    listed = set[str]()
-    if is_shared(register) and any(peer.store_url not in addresses for peer in peers):
-        listed = {peer.id for peer in RosterReader(register).read()}
-    return {peer for peer in peers if peer.store_url in addresses or peer.id in listed}
+def _listed_in(register: Register, roster: RosterReader, peers: Sequence[Peer]) -> list[Peer]:
+    """Return the peers that keep up their announcement in this store, which proves that they use it."""
+    if not peers or not is_shared(register):
+        return []
+    listed = {peer.id for peer in roster.read()}
+    return [peer for peer in peers if peer.id in listed]
