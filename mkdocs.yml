@@ -60,7 +60,7 @@ nav:
   - Advanced:
       - Split work into shards or buckets: docs/distributing-work.md
       - Process a batch on many hosts with a feed: docs/feeds.md
-      - Task queue and background tasks: docs/jobs.md
+      - Job queue for background tasks: docs/jobs.md
       - "RabbitMQ: one elected consumer": docs/rabbitmq.md
       - Remote and shared objects (RPC): docs/remote-objects.md
       - Tuple spaces and rings: docs/tuples.md
