@@ -64,6 +64,7 @@ class Peer:
     timing: Timing = field(default=Timing(), repr=False, compare=False)
     _obstacles: Obstacles = field(default=Obstacles(), repr=False, compare=False)
     _jobs: JobSet = field(default=(), repr=False, compare=False)
+    _rival: str = field(default="", repr=False, compare=False)  # the ID of a peer that has led at the same time
 
     @property
     def scope(self) -> str:
@@ -83,6 +84,7 @@ class Peer:
         fields |= {"url": self.store_url} if self.store_url else {}
         fields |= self.timing.properties()
         fields |= self._obstacles.properties()
+        fields |= {"rival": self._rival} if self._rival else {}
         return fields | ({} if self.fence is None else {"fence": str(self.fence)})
 
 
@@ -147,7 +149,9 @@ def parse(properties: Mapping[str, str]) -> Peer | None:
     timing = parse_timing(properties)
     obstacles = parse_obstacles(properties)
     jobs = parse_job_set(properties.get("jobs", ""))
-    return kind(group, parts["id"], parts["host"], pid, parts["store"], fence, url, prefix, timing, obstacles, jobs)
+    rival = properties.get("rival", "")  # only compared with IDs, and never displayed
+    store = parts["store"]
+    return kind(group, parts["id"], parts["host"], pid, store, fence, url, prefix, timing, obstacles, jobs, rival)
 
 
 def safe_url(url: str) -> str:

@@ -61,6 +61,7 @@ PURE = {
         "politics/ops/overview/write_times.py",
         "politics/peers/obstacles.py",
         "politics/peers/peer.py",
+        "politics/peers/rivals.py",
         "politics/peers/timing.py",
         "politics/runtime/error_text.py",
         "politics/worker/isolated/timing.py",

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from politics.peers.peer import Peer, describe_differing_jobs, disagreements, distinct_stores, have_one_url
+from politics.peers.rivals import rivals_among
 from politics.peers.timing import REMEDIES
 
 MAX_LISTED_NAMES = 10  # names listed in one finding
@@ -94,6 +95,9 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
                 f"use {len(named)} stores, each with its own leader (split brain): {places}",
                 _split_remedy(members),
             )
+        elif rivals := rivals_among(members):
+            text = f"use separate stores, each with its own leader (split brain): {_processes(rivals)}"
+            yield danger(f"peers of {group}", text, _split_remedy(members))
         elif named and ours.get(group, named[0]) != named[0]:
             elsewhere.setdefault(named[0], []).append(group)
     for store, found in elsewhere.items():

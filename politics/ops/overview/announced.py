@@ -7,6 +7,7 @@ from election.record import MAX_NAME_BYTES
 from politics.health.status import LeaseState, LeaseStatus, Process
 from politics.ops.overview.row import Row
 from politics.peers.peer import Peer, distinct_stores
+from politics.peers.rivals import rivals_among
 
 
 def with_prefix_in_group(peer: Peer) -> Peer:
@@ -22,7 +23,9 @@ def from_announcements(row: Row) -> Row:
     uses_local_store = not (row.elsewhere or row.is_unknown or row.store_error)
     if not row.members or row.lease.leader or uses_local_store:
         return row
-    members = tuple(_without_stale_claim(member, row.members) for member in row.members)
+    members = row.members
+    if not rivals_among(members):
+        members = tuple(_without_stale_claim(member, row.members) for member in row.members)
     leaders = sorted((member for member in members if member.leads), key=lambda member: -(member.fence or 0))
     lease = LeaseStatus(row.group, row.now, LeaseState.OPEN)
     if leaders:

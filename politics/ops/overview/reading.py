@@ -14,6 +14,7 @@ from politics.ops.overview.row import Row
 from politics.ops.overview.snapshot import PollCache
 from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer, distinct_stores
+from politics.peers.rivals import rivals_among
 
 COORDINATOR_TIMEOUT_SECONDS = 1.0
 """How long to wait for a leader to report its bucket assignments."""
@@ -82,6 +83,8 @@ def _with_members(row: Row, members: Sequence[Peer], snapshot: PollCache) -> Row
     assert record is not None  # the row was built from it
     if any(_is_holder(peer, record) for peer in members):
         elsewhere = False  # the store has restarted, and the members still announce its old identity
+    if rivals_among(members):  # our record says nothing about a leader in a copy of the store
+        return replace(row, members=tuple(members), elsewhere=elsewhere)
     corrected = tuple(_with_recorded_fence(peer, record, our_store) for peer in members)
     return replace(row, members=corrected, elsewhere=elsewhere)
 

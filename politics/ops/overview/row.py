@@ -10,6 +10,7 @@ from politics.health.divided_work import ItemCounts, Ownership, format_ranges
 from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.health.verdict import Evidence, Problem, Reason, is_unused, verdict, worst_first
 from politics.peers.peer import Peer, distinct_stores, obstacles_of
+from politics.peers.rivals import rivals_among
 from politics.worker.history.runs import RunRecord
 
 DAY, WEEK = 86400.0, 7 * 86400.0
@@ -79,8 +80,8 @@ class Row:
 
     @property
     def split(self) -> bool:
-        """Whether the group's processes use different stores."""
-        return len(distinct_stores(self.members or self.processes)) > 1
+        """Whether the group's processes use different stores, or copies of one."""
+        return len(distinct_stores(self.members or self.processes)) > 1 or bool(rivals_among(self.members))
 
     @property
     def renewed(self) -> float:

@@ -9,6 +9,7 @@ from politics.ops.overview.remedies import repair_command
 from politics.ops.overview.row import Row
 from politics.ops.overview.wording import iso_tick, iso_time
 from politics.peers.peer import Peer, normalize_hostname
+from politics.peers.rivals import rivals_among
 from politics.worker.history.runs import CRASH_ERROR, DONE, SKIPPED
 
 
@@ -19,7 +20,9 @@ def detail_lines(row: Row, wide: bool) -> Iterator[str]:
     if row.similar:
         yield f"did you mean {row.similar!r}?"
     addresses = {peer.store_url for peer in row.members or row.processes if peer.store_url}
-    if row.split and len(addresses) <= 1:  # a restart cannot explain different addresses
+    if rivals := rivals_among(row.members):
+        yield f"leading at the same time: {', '.join(f'{peer.host}:{peer.pid}' for peer in rivals)}"
+    elif row.split and len(addresses) <= 1:  # a restart cannot explain different addresses
         yield "if the store was just restarted, check again in a minute: members notice a restart at different times"
     if row.reasons & {Reason.FAILED, Reason.FAILING} and (command := repair_command(row)):
         yield f"to repair: {command}"
