@@ -6,6 +6,8 @@
 - Between renewals, a leader polls its record's version as often as a standby does. It therefore notices a request to
   resign, or the loss of its record, within one poll interval. A renewal never waits for more than one poll.
 - If the store sends change notifications (hints), the leader polls on each hint and otherwise ten times less often.
+- A subscription to hints may cost a connection and a thread, so a term that is likely to be brief subscribes only at
+  its first poll.
 
 Under gevent or eventlet the thread is a greenlet and can be starved: see `runtime/backup_renewer.py`.
 """
@@ -39,6 +41,8 @@ OUTAGE_POLL_PAUSE_SECONDS = 10.0
 """How long polling is suspended after a store failure, unless a renewal succeeds sooner."""
 MAX_POLLS_PER_SECOND = 500
 """With many leases, each is polled less often so that the total stays below this."""
+MAX_UNSUBSCRIBED_SECONDS = 0.25
+"""The longest that a brief term goes without hints, and so the longest that a request to resign waits for that."""
 MAX_STALE_ENTRIES = 100
 """How many heap entries and subscriptions of ended terms may accumulate before they are cleaned up."""
 STALL_LOG_SECONDS = 1.0
@@ -74,17 +78,20 @@ class LeaseRenewer:
         self._round_trip = 0.0
         """The duration of the last request, in seconds."""
 
-    def add(self, term: LeaseTerm) -> None:
-        """Renew `term` until it ends."""
+    def add(self, term: LeaseTerm, *, brief: bool = False) -> None:
+        """Renew `term` until it ends. `brief` says that it is likely to end before its first poll."""
         watch = TermWatch(term, next(self._counter))
         with self._lock:
             self._watches[term] = watch
             self._by_number[watch.number] = watch
             self._push(self._renewals, term.renew_at, watch.number)
             poll_in = max(term.policy.poll, len(self._renewals) / MAX_POLLS_PER_SECOND)
+            subscribes_late = brief and poll_in <= MAX_UNSUBSCRIBED_SECONDS
+            watch.subscribes_at_first_poll = subscribes_late
             self._schedule_poll(watch, self._clock.now() + poll_in)
             is_due_first = watch.number in (self._renewals[0][2], self._polls[0][2])
-        watch.hints = term.register.watch(term.name, functools.partial(self._on_hint, weakref.ref(term)))
+        if not subscribes_late:
+            self._subscribe(watch)
         term.lost.subscribe(functools.partial(self._drop_if_ended, term))
         self._drop_if_ended(term)  # it may already have ended
         if is_due_first:  # the thread is sleeping until a later time
@@ -92,6 +99,25 @@ class LeaseRenewer:
 
     keep = add
     """Deprecated alias of `add`."""
+
+    def _subscribe(self, watch: TermWatch) -> None:
+        """Subscribe to a term's hints, if the store sends any."""
+        term = watch.term
+        hints = term.register.watch(term.name, functools.partial(self._on_hint, weakref.ref(term)))
+        with self._lock:
+            watch.hints = hints
+            if hints and term not in self._watches:  # another thread has ended the term in the meantime
+                self._closing_hints.appendleft((-math.inf, term.name, hints))
+
+    def _subscribe_late(self, watch: TermWatch) -> bool:
+        """Subscribe for a term that has lasted until its first poll. Return whether it may have missed a hint."""
+        watch.subscribes_at_first_poll = False
+        watch.forget_earlier_writes()
+        try:
+            self._subscribe(watch)
+        except Exception:  # a custom store may raise anything; polling still works
+            log.exception("%s: cannot subscribe to changes", watch.term.name)
+        return watch.hints is not None
 
     def _on_hint(self, term_ref: "weakref.ref[LeaseTerm]") -> None:
         """Schedule a poll in response to a change notification. Runs in one of the store's threads."""
@@ -304,6 +330,8 @@ class LeaseRenewer:
             min_interval = len(self._renewals) / MAX_POLLS_PER_SECOND
         if not term.valid:
             return True
+        if watch.subscribes_at_first_poll and self._subscribe_late(watch):
+            pending_hints += 1
         now = self._clock.now()
         interval = max(watch.interval(), min_interval)
         due = term.written_at + interval  # a recent write counts as a poll
@@ -419,8 +447,8 @@ def _send_renewals(register: Register, renewals: list[Renewal]) -> list[Any | St
 _renewers: dict[int, LeaseRenewer] = {}
 
 
-def renew_in_background(register: Register, term: LeaseTerm) -> None:
-    """Hand `term` to this process's renewal thread for `register`."""
+def renew_in_background(register: Register, term: LeaseTerm, *, brief: bool = False) -> None:
+    """Hand `term` to this process's renewal thread for `register`. For `brief`, see `LeaseRenewer.add`."""
     new = LeaseRenewer(SystemClock())
     renewer = _renewers.setdefault(id(register), new)
     if renewer is new:
@@ -429,6 +457,6 @@ def renew_in_background(register: Register, term: LeaseTerm) -> None:
         # The parent's thread does not exist in a forked child, and the child must not renew the parent's terms.
         renewer = new
         _renewers[id(register)] = new
-    renewer.add(term)
+    renewer.add(term, brief=brief)
     warn_if_uwsgi_will_fork()
     renewer.start()

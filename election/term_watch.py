@@ -17,6 +17,8 @@ class TermWatch:
         self.term = term
         self.number = number
         self.hints: Hints | None = None
+        self.subscribes_at_first_poll = False
+        """Whether the subscription to hints is still to be made."""
         self.pending_hints = 0
         """The number of hints received since the last poll started."""
         self.bucket_full_at = 0.0
@@ -37,6 +39,10 @@ class TermWatch:
         if live:
             return HINTED_POLL_FACTOR * self.term.policy.poll
         return self.term.policy.poll
+
+    def forget_earlier_writes(self) -> None:
+        """Attribute no hint to the writes so far, because they preceded the subscription."""
+        self._echoed_write = self.term.written_at
 
     def is_echo(self, pending_hints: int, now: float) -> bool:
         """Return whether the pending hints were caused only by the leader's own last write.

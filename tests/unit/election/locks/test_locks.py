@@ -449,7 +449,7 @@ def test_forked_child_holds_no_lock(store: str) -> None:
 
 
 def test_ctrl_c_after_winning_releases_the_lock(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def interrupt(self: object, *_: object) -> None:
+    def interrupt(*_: object, **_options: object) -> None:
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
@@ -467,8 +467,8 @@ def test_ctrl_c_around_the_writers_turn_releases_everything(
     place = {"add": LeaseRenewer, "resign": LeaseTerm}[moment]
     original, interrupted = getattr(place, moment), list[str]()
 
-    def interrupt(self: object, *terms: LeaseTerm) -> None:
-        original(self, *terms)
+    def interrupt(self: object, *terms: LeaseTerm, **options: object) -> None:
+        original(self, *terms, **options)
         name = getattr(self, "name", "") or terms[0].name
         if name == "x/next" and not interrupted:
             interrupted.append(name)
