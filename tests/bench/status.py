@@ -1,4 +1,4 @@
-"""How long `politics status` takes with two workers, compared with release 0.7.0. The time includes starting Python."""
+"""How long `politics status` takes with two workers, compared with release 0.8.0. The time includes starting Python."""
 
 import compileall
 import contextlib
@@ -20,8 +20,8 @@ from tests.support.processes import ROOT, python
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import until
 
-BASELINE = "246489a7"
-"""Release 0.7.0."""
+BASELINE = "c2243671"
+"""Release 0.8.0."""
 PAIRS = sized(21, 1)
 WORKER = """
 import sys
@@ -77,6 +77,6 @@ def rows() -> Iterator[Row]:
             return shown.count(" standby\n") == 1 and "no leader" not in shown
 
         until(has_leader_and_standby)
-        yield compare("politics status, two workers / 0.7.0", baseline, current, ("--store", store), "<= 1")
+        yield compare("politics status, two workers / 0.8.0", baseline, current, ("--store", store), "<= 1")
         check = ("--check", group, "--store", store)
-        yield compare("status --check, which listens for 1 s / 0.7.0", baseline, current, check, "")
+        yield compare("status --check, which listens for 1 s / 0.8.0", baseline, current, check, "")

@@ -40,6 +40,7 @@ RUN = {
         "integration/examples/test_readme",
         "integration/examples/test_examples",
     ],
+    "c2243671": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -103,6 +104,7 @@ TEST_PATCHES = {
     "e33a3a07": {},
     "f3e89fc0": {},
     "246489a7": {},
+    "c2243671": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
