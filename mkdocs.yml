@@ -44,7 +44,7 @@ nav:
       - Deploy:
           - Deploy with systemd or Docker: docs/deployment.md
           - Deploy on Kubernetes: docs/kubernetes.md
-          - Security, TLS and rotating passwords: docs/security.md
+          - Security, authentication and rotating passwords: docs/security.md
           - Upgrades and compatibility: docs/upgrades.md
           - Supported platforms: docs/platforms.md
           - Performance: docs/performance.md
