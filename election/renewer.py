@@ -20,6 +20,7 @@ import logging
 import math
 import threading
 import weakref
+from dataclasses import replace
 from typing import Any
 
 from election.clock import Clock, SystemClock
@@ -77,6 +78,8 @@ class LeaseRenewer:
         """Polling is suspended until this time, because the last request failed."""
         self._round_trip = 0.0
         """The duration of the last request, in seconds."""
+        self._wakes_at = 0.0
+        """When the thread's current wait should end."""
 
     def add(self, term: LeaseTerm, *, brief: bool = False) -> None:
         """Renew `term` until it ends. `brief` says that it is likely to end before its first poll."""
@@ -402,8 +405,9 @@ class LeaseRenewer:
                 continue
             ttl = self._oldest_ttl()
             started = self._clock.now()  # later than `next_due` if the store was slow
+            self._wakes_at = max(started, next_due)
             self._clock.wait(self._wake, next_due - started)
-            late = self._clock.now() - max(started, next_due)
+            late = self._clock.now() - self._wakes_at
             if _can_cost_lease(late, ttl):
                 message = (
                     "this process stalled for %.1f s, long enough to lose a lease: it was suspended or starved of CPU "
@@ -412,6 +416,25 @@ class LeaseRenewer:
                 log.warning(message, late, _GIL_ADVICE)
             elif late > STALL_LOG_SECONDS:
                 log.info("this process stalled for %.1f s: it was suspended or starved of CPU time", late)
+
+    # For `politics.testing`, whose clock can jump over idle time.
+
+    @property
+    def terms(self) -> list[LeaseTerm]:
+        """The terms that are being renewed."""
+        with self._lock:
+            return list(self._watches)
+
+    def skip(self, seconds: float) -> None:
+        """Carry on as if the next `seconds` had been full of successful renewals. Safe only if nobody else runs."""
+        with self._lock:
+            self._wakes_at += seconds
+            for heap in (self._renewals, self._polls):
+                heap[:] = [(when + seconds, order, number) for when, order, number in heap]
+                heapq.heapify(heap)  # rounding may have made two times equal
+            for term, watch in self._watches.items():
+                watch.poll_at += seconds
+                term._lease = replace(term._lease, sent=term._lease.sent + seconds)
 
 
 def _can_cost_lease(delay: float, ttl: float) -> bool:
@@ -445,6 +468,12 @@ def _send_renewals(register: Register, renewals: list[Renewal]) -> list[Any | St
 # A renewer refers to its register only through its terms, so both can be collected once no lease is held.
 # Registers are keyed by `id` throughout: a custom one may be unhashable, or equal to another (a dataclass, say).
 _renewers: dict[int, LeaseRenewer] = {}
+
+
+def running_renewers() -> dict[threading.Thread, LeaseRenewer]:
+    """Return this process's renewers that have a thread, by that thread."""
+    by_thread = {renewer._thread: renewer for renewer in _renewers.copy().values()}
+    return {thread: renewer for thread, renewer in by_thread.items() if thread}
 
 
 def renew_in_background(register: Register, term: LeaseTerm, *, brief: bool = False) -> None:
