@@ -5,6 +5,7 @@ An instant is a whole number of Unix milliseconds, as in `term.iteration` and th
 
 import contextlib
 import difflib
+import functools
 import heapq
 import itertools
 import re
@@ -111,15 +112,31 @@ class Cron:
 
     def after(self, instant: int) -> Iterator[int]:
         """Yield the instants after this one, in order."""
-        last = instant
-        with contextlib.suppress(OverflowError):  # there is no year 10000
-            for at in CronSim(self._fields, datetime.fromtimestamp(instant // 1000, self.zone)):
-                # In a repeated DST hour, cronsim may start before `instant`.
-                if (found := int(at.timestamp()) * 1000) > last:
-                    yield (last := found)
+        second = instant // 1000
+        first = _first_cron_tick(self._fields, self.zone, second)
+        if first is not None:
+            yield first
+            yield from itertools.islice(_cron_ticks(self._fields, self.zone, second), 1, None)
 
     def __str__(self) -> str:
         return self._text
+
+
+def _cron_ticks(fields: str, zone: tzinfo, second: int) -> Iterator[int]:
+    """Yield the instants of a cron expression after this Unix second, in order."""
+    last = second * 1000
+    with contextlib.suppress(OverflowError):  # there is no year 10000
+        for at in CronSim(fields, datetime.fromtimestamp(second, zone)):
+            found = int(at.timestamp()) * 1000
+            if found > last:  # in a repeated DST hour, cronsim may start before `second`
+                last = found
+                yield found
+
+
+@functools.lru_cache(maxsize=1024)
+def _first_cron_tick(fields: str, zone: tzinfo, second: int) -> int | None:
+    """Return the first of `_cron_ticks`. It is cached because an idle worker asks for it several times a second."""
+    return next(_cron_ticks(fields, zone, second), None)
 
 
 class CronList:
