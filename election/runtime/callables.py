@@ -3,7 +3,7 @@
 import functools
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import Any, NamedTuple
 
 MAX_LAYERS = 100
@@ -57,6 +57,13 @@ def layers_of(function: Any) -> Iterator[Layer]:
 def innermost(function: Callable[..., object]) -> Callable[..., object]:
     """Return the function that the application wrote, inside its decorators, partials and bound methods."""
     return list(layers_of(function))[-1].function
+
+
+def is_defined_in(function: Callable[..., object], packages: Container[str]) -> bool:
+    """Return whether a callable's own code is in one of these top-level packages, whatever it wraps."""
+    namespace = getattr(function, "__globals__", {})  # `functools.wraps` overwrites `__module__`
+    module = namespace.get("__name__", type(function).__module__)
+    return str(module).partition(".")[0] in packages
 
 
 def name_of(function: Callable[..., object]) -> str:

@@ -27,5 +27,6 @@ Other processes:
 Hints for users:
 
 - `validation.py`, `familiar_names.py` and `ignored_settings.py` find mistakes in a worker's class and settings.
+- `sigterm_handler.py` warns when `process` replaces the application's SIGTERM handler.
 - `reloader.py` warns of a development server's reloader, `takeovers.py` logs a failover, and `stack.py` reads stacks.
 """

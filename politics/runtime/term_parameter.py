@@ -7,12 +7,15 @@ decides:
 2. A default that is plain data is kept, and the job gets no term.
 3. Any other default is replaced, with a warning. It may be `lease=None`, and that job must not lose its checks.
 
-A decorator that takes `*args` is assumed to pass them on unchanged.
+A decorator that takes `*args` is assumed to pass them on unchanged. It may supply `db` in `purge(db, dry_run=False)`
+instead, which cannot be seen, so such a job gets a warning.
 """
 
 import contextlib
 import datetime
 import enum
+import functools
+import inspect
 import logging
 import numbers
 import re
@@ -22,7 +25,7 @@ from inspect import Parameter
 from pathlib import PurePath
 from typing import ForwardRef, get_args
 
-from election.runtime.callables import innermost, layers_of, name_of, own_parameters, signature
+from election.runtime.callables import innermost, is_defined_in, layers_of, name_of, own_parameters, signature
 from election.runtime.loggers import enable_loggers, warn_once
 
 log = logging.getLogger("politics")
@@ -31,6 +34,10 @@ BOUND_METHOD_ADVICE = "Register the method of an instance, as in jobs.every(60)(
 
 _TERM_CLASSES = {"Term", "AsyncTerm", "LeaseTerm"}
 """By name, because higher layers define some of them, and an annotation may be text."""
+_OTHER_TERM_NAMES = {"t", "_", "lease", "run"}
+"""A required parameter with one of these names is probably the term, and not something that a decorator supplies."""
+_PASSING_PACKAGES = {"politics", "election", "contextlib"}
+"""Packages whose decorators supply no arguments."""
 _PLAIN_VALUES = (str, bytes, numbers.Number, enum.Enum, PurePath, uuid.UUID)
 _PLAIN_TIMES = (datetime.date, datetime.time, datetime.timedelta, datetime.tzinfo)
 _PLAIN_COLLECTIONS = (tuple, list, set, frozenset, dict, range)
@@ -77,7 +84,13 @@ def report_term_parameter(group: str, job: Callable[..., object], *arguments: st
     if lacks_instance(job):
         text = f"is a method without an instance, so it gets the term as {name}. {BOUND_METHOD_ADVICE}"
     elif parameter.default is parameter.empty:
-        return
+        endangered = _endangered_default(job, len(arguments) - 1)
+        if endangered is None:
+            return
+        text = (
+            f"gets the term as {endangered} if a decorator supplies an earlier argument. In that case, add a parameter "
+            f"term before {endangered}. If {name} is the term, name it term or annotate it as Term to silence this"
+        )
     elif keeps_default(job, *arguments):
         level = logging.INFO
         text = f"keeps the default of {name}, and gets no term. If it needs the term, add a parameter term before it"
@@ -98,11 +111,47 @@ def report_term_parameter(group: str, job: Callable[..., object], *arguments: st
 def _parameter_at(job: Callable[..., object], position: int) -> Parameter | None:
     """Return the first named parameter that the argument at this position reaches, if there is one."""
     for function, bound_arguments in layers_of(job):
-        parameters = own_parameters(function)
-        positional = [each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
+        positional = _positional_parameters(function)
         if bound_arguments + position < len(positional):
             return positional[bound_arguments + position]
     return None
+
+
+def _positional_parameters(function: Callable[..., object]) -> list[Parameter]:
+    kinds = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+    return [parameter for parameter in own_parameters(function) if parameter.kind in kinds]
+
+
+def _endangered_default(job: Callable[..., object], position: int) -> str | None:
+    """Return the name of the plain default that the term replaces if decorators supply the required parameters."""
+    term_names = _term_parameters(job)
+    for parameter in _parameters_behind_decorator(job, position):
+        if parameter.name in term_names:
+            return None
+        if parameter.default is not parameter.empty:
+            return parameter.name if _is_plain_data(parameter.default) else None
+        if parameter.name in _OTHER_TERM_NAMES:
+            return None
+    return None
+
+
+def _parameters_behind_decorator(job: Callable[..., object], position: int) -> list[Parameter]:
+    """Return the parameters from this position on, if a decorator that may add arguments comes before them."""
+    is_behind_decorator = False
+    for function, bound_arguments in layers_of(job):
+        parameters = _positional_parameters(function)[bound_arguments + position :]
+        if parameters:
+            return parameters if is_behind_decorator else []
+        if _may_supply_arguments(function):
+            is_behind_decorator = True
+    return []
+
+
+def _may_supply_arguments(layer: Callable[..., object]) -> bool:
+    """Return whether one layer of a job is a decorator's wrapper that we know nothing about."""
+    if inspect.ismethod(layer) or isinstance(layer, functools.partial):  # `layers_of` counts their arguments
+        return False
+    return hasattr(layer, "__wrapped__") and not is_defined_in(layer, _PASSING_PACKAGES)
 
 
 def _term_parameters(job: Callable[..., object]) -> list[str]:

@@ -22,7 +22,11 @@ def warn_of_decorators_above(jobs: Mapping[str, Callable[..., object]]) -> None:
     for name, job in jobs.items():
         outer = _object_named_like(job)
         if id(outer) not in registered and _is_wrapper_of(outer, job):
-            message = "%s: %s runs without the decorators above @jobs.every or @jobs.cron. Move them below it"
+            message = (
+                "%s: %s runs without the decorators above @jobs.every or @jobs.cron. If they are meant for scheduled "
+                "runs, move them below it. If they are meant for other callers, as on a view, put them on a second "
+                "function that calls the job to silence this"
+            )
             enable_loggers()
             warn_once(log, message, name, name_of(job))
 

@@ -6,6 +6,7 @@ from typing import Any, Protocol
 
 from election.clock import LostEvent
 from politics.worker.agenda import Assignment
+from politics.worker.leadership import ShadowableProperty
 
 
 class TermSource(Protocol):
@@ -61,7 +62,7 @@ class Term:
         self.lost = lease.lost
         """An event that is set when the lease may have expired or the worker is stopping. Poll it or wait on it."""
 
-    @property
+    @ShadowableProperty
     def local_tick(self) -> datetime:
         """The scheduled time in the schedule's time zone. For `every`, that is the scheduler's.
 

@@ -1,6 +1,7 @@
 """The term never replaces a default, or `self`, in silence."""
 
 import asyncio
+import contextlib
 import functools
 import logging
 from datetime import timedelta
@@ -10,7 +11,7 @@ from typing import Optional
 
 import pytest
 
-from politics import BadPolicy, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
+from politics import BadPolicy, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker, exclusive
 from politics.leading import work_while_leading
 from politics.runtime.term_parameter import report_term_parameter
 from politics.runtime.validation import accepting_term
@@ -125,6 +126,58 @@ def test_class_of_the_application_may_be_named_term(call):
 def test_other_default_is_replaced_with_a_warning(call, default, own_log):
     assert call(lambda lease=default: lease) == (TERM, ["WARNING"])
     assert "(*, lease=" in own_log.text
+
+
+def with_session_after_self(method):
+    return functools.wraps(method)(lambda self, *args: method(self, "session", *args))
+
+
+class Purger:
+    @with_session_after_self
+    def perform(self, db, dry_run=False):
+        return dry_run
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        with_session(lambda db, dry_run=False: dry_run),
+        with_session(lambda db, dry_run=False, term=None: dry_run),
+        with_session(with_session(lambda db, cache, dry_run=False: dry_run)),
+        functools.partial(with_session(lambda db, site, dry_run=False: dry_run), "north"),
+        Purger().perform,
+    ],
+)
+def test_default_after_an_argument_that_a_decorator_may_supply_is_reported(call, job, own_log):
+    assert call(job) == (TERM, ["WARNING"])
+    assert "dry_run" in own_log.text
+
+
+def annotated(guard: Term, limit=10):
+    return guard
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        with_session(lambda db, term, limit=10: term),
+        with_session(lambda db, term=False: term),
+        with_session(lambda db, guard=None: guard),
+        passing_on(annotated),
+        passing_on(lambda t, limit=10: t),
+        passing_on(lambda _, limit=10: _),
+        passing_on(lambda lease, limit=10: lease),
+        passing_on(lambda run, limit=10: run),
+        passing_on(lambda guard, *, limit=10: guard),
+        contextlib.contextmanager(lambda: (yield))()(lambda guard, limit=10: guard),
+        exclusive("stock", store="memory://")(lambda guard, limit=10: guard),
+        functools.partial(lambda site, guard, limit=10: guard, "north"),
+    ],
+)
+def test_default_after_the_term_is_not_reported(call, job):
+    result, levels = call(job)
+    assert result is TERM
+    assert "WARNING" not in levels
 
 
 def test_term_after_another_default_is_reported(call):

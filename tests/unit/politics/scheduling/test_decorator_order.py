@@ -60,3 +60,7 @@ def test_wrapper_of_a_static_method_is_reported(warnings_of):
 )
 def test_other_decorators_are_not_reported(warnings_of, decorators):
     assert not warnings_of(source_of(decorators))
+
+
+def test_second_function_for_other_callers_is_not_reported(warnings_of):
+    assert not warnings_of(source_of("every") + "@locked\ndef view(): return bill()\n")
