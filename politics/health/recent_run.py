@@ -38,6 +38,11 @@ def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float,
         if status.kind is JobKind.CONTINUOUS or (has_members and not status.has_runs):
             return _first_of(problems, Reason.FAILING) or _led_since(status, earliest)
     level, text = _succeeded_since(status, earliest)
+    if level is Severity.CRITICAL and status.hook_error:
+        text += f" A run does not count as a success after {status.hook_error}."
+    wrong_clock = _first_of(problems, Reason.CLOCK)
+    if wrong_clock and level is not Severity.CRITICAL:
+        return wrong_clock  # the time of the last success is in doubt too
     if status.running:
         text += " A run is in progress."
     return Recency(level, text)

@@ -11,6 +11,7 @@ from politics.worker import slots
 from politics.worker.attempts import Attempts, read_attempts
 from politics.worker.cron import state as ticks
 from politics.worker.cron.schedule import YEAR_9999_MS
+from politics.worker.cron.ticks import tick_lead_ms
 from politics.worker.run_age import read_run_age
 from politics.worker.slots import Failures
 from politics.worker.triggers import ABANDONED, AbandonedJob, cancels, read_abandoned, read_tick_trigger, triggers_after
@@ -102,6 +103,8 @@ class LeaseStatus:
     due: float | None = None
     """When the next iteration or tick should start, including jitter."""
     retry_at: float | None = None
+    future_tick_ms: int | None = None
+    """The last tick, if it is so far in the future that it keeps the job from running."""
 
     # What operators have ordered.
     paused: bool = False
@@ -165,6 +168,13 @@ class LeaseStatus:
         return self.leader is not None and (self.unfinished or not self.has_runs)
 
     @property
+    def hook_error(self) -> str:
+        """The last failure, if it is that of `on_elected` and not of the job, e.g. `on_elected raised OSError`."""
+        if self.failures.error.startswith("on_elected raised "):
+            return self.failures.error
+        return ""
+
+    @property
     def pending_retry(self) -> float | None:
         """When the last run will be retried; None if it will not, e.g. because it was canceled."""
         return None if self.paused or self.canceled else self.retry_at
@@ -203,6 +213,7 @@ def read_status(name: str, record: Record | None, written: float, now: float) ->
     if slot := slots.read_note(record.note, written, math.inf):
         return _with_slot(status, slot, record)
     if tick := ticks.read_note(record.note):
+        status = replace(status, future_tick_ms=_future_tick(status, tick, record, now))
         return _with_tick(status, tick, record)
     return _without_runs(status, record)
 
@@ -254,6 +265,14 @@ def _with_tick(status: LeaseStatus, tick: ticks.Tick, record: Record) -> LeaseSt
         trigger=Trigger(backfill) if is_triggered else None,
         canceled=cancels(record.orders.get("cancel"), tick.at),
     )
+
+
+def _future_tick(status: LeaseStatus, tick: ticks.Tick, record: Record, now: float) -> int | None:
+    """Return the last tick if it is ahead of our clock, unless a leader whose clock has reached it runs the job."""
+    leader_has_reached_it = status.leader is not None and not tick_lead_ms(tick, record.at_ms)
+    if leader_has_reached_it or not tick_lead_ms(tick, round(now * 1000)):
+        return None
+    return tick.passed
 
 
 def _without_runs(status: LeaseStatus, record: Record) -> LeaseStatus:

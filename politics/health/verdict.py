@@ -47,6 +47,7 @@ class Reason(enum.StrEnum):
     ELSEWHERE = "elsewhere"
     NEWBORN = "newborn"
     ORPHANED = "orphaned"
+    CLOCK = "clock"
     FAILED = "failed"
     OVERDUE = "overdue"
     RETRYING = "retrying"
@@ -64,6 +65,7 @@ class Reason(enum.StrEnum):
 _WARNINGS = frozenset(
     {
         Reason.ORPHANED,
+        Reason.CLOCK,
         Reason.FAILED,
         Reason.OVERDUE,
         Reason.RETRYING,
@@ -193,6 +195,7 @@ def _record_problems(status: LeaseStatus, now: float, evidence: Evidence) -> Ite
             *_availability(status, now, evidence),
             _failure(status, evidence),
             _timeliness(status, now),
+            _future_tick(status, now),
             _dropped(status),
             _pause(status),
         )
@@ -291,7 +294,7 @@ def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Probl
 
 def _failure(status: LeaseStatus, evidence: Evidence) -> Problem | None:
     """Return how the job has failed. During a pause that is only a warning, because no run could succeed to end it."""
-    problem = _feed(evidence) or _last_run(status)
+    problem = _feed(evidence) or _blame_hook(_last_run(status), status)
     if problem and problem.reason is Reason.FAILING and status.paused:
         return replace(problem, reason=Reason.FAILED)
     return problem
@@ -340,6 +343,16 @@ def _last_run(status: LeaseStatus) -> Problem | None:
     return None
 
 
+def _blame_hook(problem: Problem | None, status: LeaseStatus) -> Problem | None:
+    """Correct the text of a failure that the record counts against the job, although `on_elected` has caused it."""
+    if problem is None or not status.hook_error:
+        return problem
+    has_failed_last = problem.reason is Reason.FAILED and status.latest in (ticks.RAN, ticks.FAILED)
+    if has_failed_last or problem.reason is Reason.FAILING:
+        return replace(problem, text=f"The leader's setup has failed: {status.hook_error}. See its log.")
+    return problem
+
+
 def _crashes(status: LeaseStatus) -> Problem | None:
     """Return the problem with a run that keeps crashing. A single crash is an ordinary failover."""
     if status.attempts.crashes > 1:
@@ -360,6 +373,18 @@ def _timeliness(status: LeaseStatus, now: float) -> Problem | None:
 
 def _late(status: LeaseStatus, since: float) -> Problem:
     return Problem(Reason.LATE, f"The next {_unit(status)} is due, but the job has not started.", since)
+
+
+def _future_tick(status: LeaseStatus, now: float) -> Problem | None:
+    if status.future_tick_ms is None:
+        return None
+    tick = status.future_tick_ms / 1000
+    text = (
+        f"The recorded tick {format_time(tick)} is {format_duration(tick - now)} ahead of this host's clock, and "
+        "workers with the same time run nothing until then. Either this clock or the one that recorded the tick may be "
+        f"wrong. If this one is right, run `politics forget {shlex.quote(status.name)}` to discard the tick."
+    )
+    return Problem(Reason.CLOCK, text)
 
 
 def _dropped(status: LeaseStatus) -> Problem | None:

@@ -53,7 +53,7 @@ def check_problems(rows: Sequence[Row]) -> tuple[Status, str]:
 
 def check_recent_runs(rows: Sequence[Row], within: float) -> tuple[Status, str]:
     """Check that each group started a successful run in the last `within` seconds. Return the status and details."""
-    messages: dict[Status, list[str]] = {Status.CRITICAL: [], Status.UNKNOWN: [], Status.OK: []}
+    messages: dict[Status, list[str]] = {Status.CRITICAL: [], Status.WARNING: [], Status.UNKNOWN: [], Status.OK: []}
     for row in rows:
         level, text = _recent_run(row, row.now - within)
         status = Status.UNKNOWN if level is None else Status(level)

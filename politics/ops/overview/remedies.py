@@ -2,7 +2,7 @@
 
 from shlex import quote
 
-from politics.health.status import JobKind
+from politics.health.status import JobKind, LeaseState
 from politics.health.verdict import Problem, Reason, forget_advice
 from politics.ops.overview.row import Row
 from politics.ops.overview.wording import iso_tick
@@ -10,11 +10,14 @@ from politics.peers.peer import have_one_url
 
 
 def repair_command(row: Row) -> str:
-    """Return the backfill that repeats the failed tick. It is empty if there is none, or a run is already coming."""
+    """Return the backfill that repeats the failed tick. It is empty if there is none, or a run is already coming.
+
+    After a failure of `on_elected`, the tick itself was done.
+    """
     lease = row.lease
     divides_its_runs = row.items is not None  # a `StaticQueueWorker` runs no backfills
     has_run_coming = lease.unfinished or lease.trigger or lease.pending_retry
-    if lease.failed_tick_ms is None or divides_its_runs or has_run_coming:
+    if lease.failed_tick_ms is None or divides_its_runs or has_run_coming or lease.hook_error:
         return ""
     return f"politics trigger {quote(row.group)} --tick {iso_tick(lease.failed_tick_ms)}"
 
@@ -62,4 +65,8 @@ def _without_a_run(row: Row) -> str:
     if row.members or row.processes or row.lease.leader:
         return "See the workers' logs, and restart any that is blocked."
     retired = any(lease.retired for lease in (row.lease, *row.shards))
+    may_be_one_off = row.lease.kind is JobKind.CONTINUOUS and row.lease.state is LeaseState.OPEN
+    if may_be_one_off and not retired:
+        command = f"politics forget {quote(row.group)}"
+        return f"Start a worker. If it was a one-off or was removed on purpose, retire its record with `{command}`."
     return f"Start a worker. {forget_advice(row.group, retired=retired)}"

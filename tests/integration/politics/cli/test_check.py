@@ -1,5 +1,6 @@
 """`politics status --check` as a monitoring system runs it: without mDNS, from the store alone."""
 
+import asyncio
 import itertools
 import os
 import signal
@@ -9,11 +10,12 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from election import open_register
-from politics import Term, TokenWorker
+from politics import Term, TokenWorker, lead
 from politics.cli import check as check_module
 from politics.ops.overview.groups import GroupPoller
 from tests.support import warm
@@ -83,6 +85,41 @@ def test_check_reports_repeated_failures(on_error: str) -> None:
         assert "in a row: RuntimeError: the disk is full" in line
     finally:
         worker.stop()
+
+
+@pytest.mark.parametrize("timing", [{"iteration_length": 0.1}, {"schedule": "* * * * * *"}], ids=["interval", "cron"])
+def test_check_blames_on_elected_for_its_failure(timing: dict[str, Any]) -> None:
+    runs = []
+
+    class Unprepared(TokenWorker):
+        group, lease_ttl, announce = "mailer", 1.0, False
+
+        def on_elected(self, term: Term) -> None:
+            raise OSError("no template")
+
+    store = next(_stores)
+    worker = Unprepared(store=store, **timing)
+    worker.start(runs.append)
+    try:
+        until(lambda: runs, "a run")
+        line = until(lambda: "on_elected" in (found := check("mailer", "--store", store)[1]) and found, "the failure")
+    finally:
+        worker.stop()
+    assert "setup has failed: on_elected raised OSError" in line
+    assert "--tick" not in line
+
+
+def test_finished_one_off_is_critical_until_it_is_retired(old_store: str) -> None:
+    async def migrate() -> None:
+        async with lead("shop/migrate", store=old_store):
+            pass
+
+    asyncio.run(migrate())
+    line = until(lambda: (found := check("shop", "--store", old_store))[0] == 2 and found[1], "the handover to pass")
+    assert "one-off" in line
+    assert "`politics forget shop/migrate`" in line
+    assert politics("forget", "shop/migrate", "--yes", "--store", old_store).status == 0
+    assert "shop/migrate" not in check("shop", "--store", old_store)[1]
 
 
 def test_record_shows_a_job_that_overran_its_iteration() -> None:
@@ -167,7 +204,7 @@ def test_unfinished_listing_is_unknown_while_reads_work(listing: str) -> None:
     """Thousands of old locks must not page anyone."""
     status, line = check_with_faults(listing)
     assert status == 3
-    assert "too many leases" in line
+    assert "name the groups" in line
 
 
 @pytest.mark.parametrize("listing", ["names=hangs", "names=fails"])
@@ -186,4 +223,5 @@ def test_named_groups_that_are_still_being_read_are_unknown(monkeypatch: pytest.
     monkeypatch.setattr(os, "_exit", lambda _: finished.set())  # lets the reading thread end, instead of this process
     status, line = check("mailer", "--store", next(_stores))
     assert status == 3
-    assert "too many leases" in line
+    assert "busy" in line
+    assert "leases" not in line
