@@ -23,7 +23,7 @@ from election.rules import View
 from election.runtime.callables import name_of
 from election.runtime.greenlets import in_event_loop
 from election.runtime.missing_method import MissingMethod
-from election.stores.default_store import choose_store, open_shared_store
+from election.stores.default_store import choose_lock_store, open_shared_store
 from election.term import LeaseTerm
 from election.validation import check_number
 
@@ -229,7 +229,7 @@ class Lock:
         return vars(self) | {"_seen": {}}
 
     def _register(self) -> Register:
-        return open_shared_store(choose_store(self._store))
+        return open_shared_store(choose_lock_store(self._store, self.name))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"

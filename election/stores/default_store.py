@@ -1,21 +1,17 @@
 """Selects the store: an explicit argument, then `$POLITICS_STORE`, then a per-user SQLite file."""
 
 import functools
-import logging
 import os
 import re
-import shlex
 from collections.abc import Sequence
 
 from election.errors import BadStoreURL
 from election.register import Register
-from election.runtime.loggers import warn_once
 from election.runtime.overrides import current_fake_machine
-from election.stores import open_register, redacted
+from election.stores import notices, open_register, redacted
+from election.stores.notices import explain_default_store as explain_default_store
 from election.stores.urls import trim_url
 from election.validation import check_length
-
-log = logging.getLogger("election")
 
 
 def default_store() -> str:
@@ -36,11 +32,6 @@ def default_store() -> str:
             "No store is configured, and there is no home directory for the default file. Set servers=, store= or "
             "$POLITICS_STORE (--servers or --store on the command line)"
         ) from exc
-
-
-def explain_default_store() -> str:
-    """Return why the default store is in use, pointing out a variable that is set but empty."""
-    return "$POLITICS_STORE is empty" if "POLITICS_STORE" in os.environ else "no store is configured"
 
 
 def choose_store(store: str | Register | None = None, servers: Sequence[str] | None = None) -> str | Register:
@@ -77,18 +68,18 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
     if store is None:
         store = default_store()
         if not os.environ.get("POLITICS_STORE"):
-            _warn_about_default(store)
+            notices.log_default_store()
     return store
 
 
-def _warn_about_default(store: str) -> None:
-    warn_once(
-        log,
-        "%s: using %s, which elects a leader for this user on this host only. To coordinate with others, set servers=, "
-        "store= or $POLITICS_STORE",
-        explain_default_store(),
-        shlex.quote(store),  # users paste it into shells, and the macOS path contains a space
-    )
+def choose_lock_store(store: str | Register | None, name: str) -> str | Register:
+    """Like `choose_store`, for the lock `name`. It ignores a worker's store, because a command may share the lock."""
+    is_chosen = store is not None or os.environ.get("POLITICS_STORE") or current_fake_machine()
+    if is_chosen:
+        return choose_store(store)
+    url = default_store()
+    notices.log_local_lock(name, url)
+    return url
 
 
 def open_store(store: str | Register) -> Register:

@@ -20,7 +20,8 @@ from discovery.signals import SignalQueue
 from election import Register, StoreUnavailable
 from election.clock import SystemClock
 from election.stores import redacted
-from politics.settings import default_store, explain_default_store, find_store
+from election.stores.notices import default_store_notice
+from politics.settings import default_store, find_store
 
 
 def printable(text: str) -> str:
@@ -177,18 +178,14 @@ ServersOption = Annotated[
 
 @contextlib.contextmanager
 def open_store(store: str | None, servers: list[str] | None) -> Iterator[Register]:
-    """Open the configured store, or the default SQLite file with a warning.
+    """Open the configured store, or the default SQLite file with a notice.
 
-    The warning is printed on every run, so cron reports a crontab line that would elect one leader per host.
+    The notice is printed on every run, so cron reports a crontab line that would elect one leader per host.
     An explicit `--store sqlite:///…` silences it.
     """
     if store is None and not servers and not os.environ.get("POLITICS_STORE"):
         store = default_store()
-        reason = explain_default_store()
-        print_error(
-            f"{reason[:1].upper()}{reason[1:]}, so this applies only to this user on this host. "
-            "Add --store or set $POLITICS_STORE"
-        )
+        _print_to_stderr(default_store_notice(), "")
     with contextlib.closing(find_store(store, join_servers(servers))) as register:
         yield register
 
@@ -267,8 +264,12 @@ def bind_error_reason(exc: OSError) -> str:
 
 def print_error(problem: object) -> None:
     """Print `politics: PROBLEM` to stderr, ignoring write errors."""
+    _print_to_stderr(problem, "red")
+
+
+def _print_to_stderr(message: object, prefix_style: str) -> None:
     with contextlib.suppress(OSError):
-        err.print(wrapped(styled(("politics:", "red"), f" {problem}"), err))
+        err.print(wrapped(styled(("politics:", prefix_style), f" {message}"), err))
 
 
 def fail(problem: object, status: int = 1) -> NoReturn:

@@ -33,7 +33,7 @@ from politics.ops.overview.snapshot import PollCache
 from politics.peers.directory import GOODBYE_TIMEOUT_SECONDS, is_shared, listening
 from politics.peers.peer import ANNOUNCEMENT_KIND as PEER_KIND
 from politics.peers.peer import DISCOVERY_SECONDS, Peer, normalize_hostname, parse
-from politics.settings import heartbeat, interfaces
+from politics.settings import default_store, heartbeat, interfaces
 
 COLOURS = {Level.FINE: "green", Level.ADVICE: "yellow", Level.DANGER: "red"}
 
@@ -58,6 +58,8 @@ def doctor(
     """
     ttl = LeasePolicy(ttl=lease_ttl).ttl
     configured = bool(store or servers or os.environ.get("POLITICS_STORE"))
+    if store is None and not configured:
+        store = default_store()  # without the usual notice, because a finding gives it
     protection = Protection(None, None, None, None)
     spinner = err.status("checking the store, the network and the workers")
     with (

@@ -16,6 +16,7 @@ from election.locks.rules import CONTINUOUS_KEY
 from election.record import check_name
 from election.rules import View
 from election.stores import address_of
+from election.stores.notices import remember_worker_store
 from election.term import Note
 from election.validation import check_number
 from politics.runtime.life_cycle import is_unfinished, job_children
@@ -128,6 +129,7 @@ class LeaderLoop(LeaseLifeCycle):
     def _main(self) -> None:
         store = self._options.get("store")
         register = find_store(store, self._options.get("servers"))
+        remember_worker_store(register)
         self.store = address_of(register)
         try:
             self._candidate = Candidate(register, self.group, self.policy, on_event=self._options.get("on_event"))

@@ -8,6 +8,7 @@ from election import BadPolicy, Candidate, Event, LeasePolicy, Register
 from election.durations import Duration, total_seconds
 from election.events import OnEvent
 from election.record import check_name
+from election.stores.notices import remember_worker_store
 from election.validation import check_number, is_number
 from politics._compat.tables import MEMBER_PICKLE_KEYS
 from politics.peers.member import Member, check_member, set_options, with_options_signature
@@ -106,6 +107,7 @@ class ShardWorker(Member, Daemon):
         reject_isolate_runs(self, "ShardWorker")
         self.policy = _lease_policy(total_seconds(self.lease_ttl, "lease_ttl"), self.fast_failover)
         self._politics_register = open_store(choose_store(self.store, self.servers))
+        remember_worker_store(self._politics_register)
         self._record_settings()
 
     def process(self) -> None:

@@ -24,7 +24,7 @@ class Host:
 def check_host(host: Host) -> Iterator[Finding]:
     """Yield the findings about this host."""
     if host.counts_sleep:
-        yield fine("clock", f"leases are timed by {host.clock}, which keeps running during suspend")
+        yield fine("clock", f"is suitable for leases: it keeps running during suspend ({host.clock})")
     else:
         yield danger(
             "clock",

@@ -93,8 +93,10 @@ def test_gss_encryption_is_off_unless_requested(
 DEFAULT_STORE = """
 import logging, runpy, sys
 logging.basicConfig(stream=sys.stdout)
-from election.stores.default_store import choose_store
-print(choose_store())
+from election.stores import notices
+from election.stores.default_store import choose_lock_store
+notices.merge(notices.Notices(worker_store="memcached://localhost"))
+print(choose_lock_store(None, "stock"))
 sys.argv = ["politics", "status", "mailer"]
 try:
     runpy.run_module("politics", run_name="__main__")
@@ -110,7 +112,7 @@ def test_default_store_url_is_quoted_for_the_shell(tmp_path: Path, monkeypatch: 
     printed = on_a_mac(DEFAULT_STORE, tmp_path)
     store = f"sqlite:///{tmp_path}/Library/Application Support/politics/politics.db"
     assert store in printed
-    pasted = re.findall(r"(?:using|store:) (.*?)(?:, which|$)", printed, re.M)
+    pasted = re.findall(r"(?:'stock' uses|store:) (.*?)(?:, so|$)", printed, re.M)
     assert len(pasted) == 2, printed
     for text in pasted:
         command = f'export POLITICS_STORE={text} && printf %s "$POLITICS_STORE"'
@@ -146,7 +148,7 @@ def test_doctor_reports_the_clock_filesystems_and_network_permission(
     (tmp_path / "mount").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     *output, home, volume, nas, remedies = on_a_mac(DOCTOR, tmp_path).splitlines()
-    assert "leases are timed by CLOCK_MONOTONIC_RAW, which keeps running during suspend" in output[0]
+    assert "keeps running during suspend (CLOCK_MONOTONIC_RAW)" in output[0]
     assert (home, volume, nas) == ("apfs", "smbfs", "nfs")
     assert "System Settings > Privacy & Security > Local Network" in remedies
 

@@ -357,7 +357,7 @@ def test_default_store_warning_is_printed_on_every_run(locks: Locks, monkeypatch
     default.symlink_to(locks.path)  # an old file needs no start-up wait
     words, said = (
         ("lock", "x", "--ttl", TTL, "--once-per", "1d", "--", "true"),
-        "only to this user",
+        "on this host only",
     )
     outcome = [politics(*words), politics(*words), politics(*words, POLITICS_STORE=locks.url)]
     assert [(each.status, each.out, each.err.count(said)) for each in outcome] == [(0, "", 1), (77, "", 1), (77, "", 0)]
