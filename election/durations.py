@@ -139,6 +139,11 @@ def format_duration(seconds: float) -> str:
     return f"{whole:.0f} {major_unit} {rest // minor_size:.0f} {minor_unit}"
 
 
+def format_run_time(seconds: float) -> str:
+    """Format the duration of a run: `312 ms`, `4.0 s` or `1 min 12 s`."""
+    return f"{seconds * 1000:.0f} ms" if seconds < 1 else format_duration(seconds)
+
+
 def backoff(failures: int, jitter: float, *, first: float, longest: float) -> float:
     """Return the seconds to wait after `failures` consecutive failures.
 

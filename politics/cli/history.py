@@ -8,7 +8,7 @@ import typer
 from rich.text import Text
 
 from election import Register
-from election.durations import parse_duration
+from election.durations import format_run_time, parse_duration
 from election.record import shorten_name
 from politics.cli.common import (
     CONTINUATION_INDENT,
@@ -24,7 +24,7 @@ from politics.cli.common import (
 )
 from politics.cli.readonly import existing_register
 from politics.ops.overview.control import suggest_group
-from politics.ops.overview.wording import outcome_label, run_duration
+from politics.ops.overview.wording import outcome_label
 from politics.sharing.feeds.failure_store import is_failure_record
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.history.reader import read_history, run_history
@@ -174,7 +174,7 @@ def _cells(run: RunRecord, scheduler: str | None) -> dict[str, str]:
         "started (UTC)" if out.is_screen else "started": _format_time(run.started),
         "job": "" if scheduler is None else job,
         "outcome": outcome_label(run) + count,
-        "duration": "" if run.outcome == SKIPPED else run_duration(run.seconds),
+        "duration": "" if run.outcome == SKIPPED else format_run_time(run.seconds),
         "host": run.host,
         "tick": f"{run.tick:%Y-%m-%dT%H:%M:%SZ}" if run.tick else "",  # as `politics trigger --tick` takes it
         "iteration": "" if run.tick or run.iteration is None else str(run.iteration),

@@ -13,7 +13,7 @@ from tenacity import retry_if_exception
 
 from election import Register, StoreUnavailable, look
 from election.clock import SystemClock
-from election.durations import Duration, to_seconds
+from election.durations import Duration, format_run_time, to_seconds
 from election.record import Record
 from election.retries import retrying
 from politics.ops.overview.row import lease_left
@@ -26,6 +26,8 @@ from politics.worker.history.runs import DONE, FAILED, INTERRUPTED, MAX_RUNS, SK
 from politics.worker.triggers import cancels, read_tick_trigger
 
 POLL_SECONDS = 0.1
+USUAL_START_SECONDS = 3.0
+"""A scheduler starts a triggered run within this time, so a shorter wait is not worth reporting."""
 SLOW_START_SECONDS = 10.0
 """After this long, explain why a run may not have started."""
 HISTORY_LAG_SECONDS = 2.0
@@ -71,7 +73,7 @@ class TriggeredRun:
         self._id = trigger_id
         self._backfill = backfill
         self._clock = SystemClock()
-        self._slow_at = self._clock.now() + SLOW_START_SECONDS
+        self._triggered_at = self._clock.now()
         self._history_due_at = math.inf
         self._run: int | None = None
         """The slot number or the tick's `at`, once a record has shown the run."""
@@ -146,7 +148,8 @@ class TriggeredRun:
             if not earlier or earlier[0].iteration == tick.term_tick:
                 self._run = tick.at
         if tick.at == self._run:
-            return self._check_current(record, format_instant(tick.term_tick), tick.work, tick.attempts.retry_ms)
+            label = f"tick {format_instant(tick.term_tick)}"
+            return self._check_current(record, label, tick.work, tick.attempts.retry_ms)
         other, backfill = read_tick_trigger(record.orders.get(TRIGGER))
         if self.has_started or tick.trigger == self._id or (other != self._id and self._own_runs()):
             return self._check_history()
@@ -163,19 +166,24 @@ class TriggeredRun:
 
     def _check_pending(self, record: Record, scheduler: str = "") -> TriggerResult | None:
         is_free = not lease_left(record, time.time())
+        waited = self._clock.now() - self._triggered_at
         if is_free and scheduler:  # its jobs never have a leader between runs
-            self.progress = f"waiting for a process of {scheduler!r} to start it"
+            if waited > USUAL_START_SECONDS:
+                self.progress = f"waiting for a process of {scheduler!r} to start it"
         elif is_free:
             self.progress = "no leader right now: the next available worker will run it"
-        elif self._clock.now() > self._slow_at:
+        elif waited > SLOW_START_SECONDS:
             self.progress = "still waiting: an earlier run is not finished, or the leader does not support this trigger"
         return None
 
     def _check_current(self, record: Record, label: str, work: str, retry_ms: int) -> TriggerResult | None:
         """Check the run while the record shows it."""
         self.has_started = True
-        if work == ticks.RUNNING or retry_ms:
-            self.progress = "it failed: waiting for the retry" if retry_ms else f"{record} is running it as {label}"
+        if retry_ms:
+            self.progress = "it failed: waiting for the retry"
+            return None
+        if work == ticks.RUNNING:
+            self.progress = f"running on {record.host}:{record.pid} ({label})"
             return None
         outcome = {ticks.RAN: DONE, ticks.FAILED: FAILED}.get(work, INTERRUPTED)
         self._recorded = TriggerResult(outcome)
@@ -190,14 +198,8 @@ class TriggeredRun:
         if not is_last and self._clock.now() < self._history_due_at:
             return None
         if last and (is_last or self._recorded.outcome == UNKNOWN):
-            result = TriggerResult(last.outcome, last.error)
-            worker = f"{last.host}:{last.pid} (fence {last.fence})"
-            label = format_instant(last.iteration or 0) if last.tick else f"iteration {last.iteration}"
-            ending = "failed" if last.outcome == FAILED else "was interrupted"
-            self.progress = f"{worker} finished it as {label}"
-            if not result:
-                self.progress = f"{worker} ran it as {label}, and it {ending}: {last.error}"
-            return result
+            self.progress = _describe_ending(last)
+            return TriggerResult(last.outcome, last.error)
         self.progress = self._recorded.error or f"The run has ended: {self._recorded.outcome}"
         return self._recorded
 
@@ -220,3 +222,15 @@ class TriggeredRun:
     def _unknown(self, reason: str) -> TriggerResult:
         self.progress = reason
         return TriggerResult(UNKNOWN, reason)
+
+
+def _describe_ending(run: RunRecord) -> str:
+    """Return how a run has ended, e.g. `done in 7 ms on web1:4312 (iteration 5)`."""
+    label = f"iteration {run.iteration}"
+    if run.tick:
+        label = f"tick {format_instant(run.iteration or 0)}"
+    details = f"{format_run_time(run.seconds)} on {run.host}:{run.pid} ({label})"
+    if run.outcome == DONE:
+        return f"done in {details}"
+    ending = "failed" if run.outcome == FAILED else "was interrupted"
+    return f"The run {ending} after {details}: {run.error}"

@@ -33,7 +33,7 @@ RESUMED = "resumed"
 COMMAND_CHECK_SECONDS = 1.0
 """How often an idle leader checks for a trigger."""
 
-NEW_OR_LOST = "the store is new to this job or has lost its record"
+NEW_OR_LOST = "first start on this store, or since it was reset"
 """A worker cannot tell these two apart, so its log names both."""
 
 
@@ -187,7 +187,8 @@ class SlotAgenda:
         orders = view.record.orders if view.record else {}
         assignment = self._assign(orders, lost=lost, crashed=self._crashed)
         if lost and assignment.run:
-            return replace(assignment, doubt=f"{NEW_OR_LOST}, so {assignment.label} runs with term.takeover set")
+            doubt = f"{NEW_OR_LOST}: as a precaution, {assignment.label} runs with term.takeover set"
+            return replace(assignment, doubt=doubt)
         return assignment
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:

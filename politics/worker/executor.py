@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from election import Event, LeadershipLost
-from election.durations import format_duration
+from election.durations import format_run_time
 from election.events import EventKind, OnEvent, emit_event
 from politics.runtime.outcome import CANCELED, Ending, Outcome, classify_before_job, without_exit
 from politics.runtime.supervisor import JobSupervisor
@@ -106,7 +106,7 @@ class WorkExecutor:
     def _call_job(self, term: Term, fields: dict[str, Any], process: JobProcess | None) -> object:
         term.check()  # the term may have ended already, or during `on_event`
         attempt = _describe_attempt(term)
-        log.info("%s: running %s%s (fence %d)", self.group, term.label, attempt, term.fence, extra=fields)
+        log.info("%s: running %s%s", self.group, term.label, attempt, extra=fields)
         if process:
             return process.run()
         return self._work(term)
@@ -125,7 +125,7 @@ class WorkExecutor:
             plan: what follows a failure, for the log.
             failure_fields: more fields for the event of a failure.
         """
-        took = format_duration(outcome.seconds)
+        took = format_run_time(outcome.seconds)
         cause = _describe_cause(outcome)
         details = {"seconds": outcome.seconds, "reason": outcome.reason or None}
         match outcome.ending:
@@ -177,7 +177,7 @@ def _describe_attempt(term: Term) -> str:
     if term.attempt > 1:
         return f", attempt {term.attempt}"
     if term.takeover:
-        return ", which may have been started before"
+        return ", with term.takeover set"
     return ""
 
 

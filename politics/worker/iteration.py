@@ -29,6 +29,9 @@ from politics.worker.triggers import cancels
 
 log = logging.getLogger("politics")
 
+SLOW_RUN_SECONDS = 1.0
+"""A shorter run is not to blame if the next one is due: it has usually started late."""
+
 
 class RunResult(NamedTuple):
     """What a leader needs to know of an iteration to carry on. One that is neither `done` nor `failed` is rerun."""
@@ -184,6 +187,9 @@ class IterationRunner:
 
     def _warn_of_overrun(self, term: Term, seconds: float, where: str) -> None:
         fields = self._executor.emit(EventKind.SLOT_OVERDUE, term.fence, term.event_fields, seconds=seconds)
+        if seconds < SLOW_RUN_SECONDS:
+            log.info("%s: %s is still running, and the next one is due", self._group, term.label, extra=fields)
+            return
         message = "%s: %s has been running for %.0f s, and the next one is due%s"
         log.warning(message, self._group, term.label, seconds, self._explain_overrun(where), extra=fields)
 

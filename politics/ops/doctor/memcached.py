@@ -76,29 +76,8 @@ class MemcachedServer:
 def check_memcached_server(server: MemcachedServer, ttl: float, standalone: bool = True) -> Iterator[Finding]:
     """Yield the findings about one memcached server. `standalone` is False for a member of a quorum."""
     subject = f"memcached {server.address}"
-    # memcached has no error codes: this is the line that it sends.
-    if "Too many open connections" in server.error:
-        yield (danger if standalone else advice)(subject, "is at its connection limit", "raise the limit (-c)")
-        return
-    if server.refusal and not server.reached:
-        yield danger(subject, f"cannot be used: {server.refusal}", REFUSAL_REMEDY)
-        return
-    if not server.reached:
-        remedy = f"{connection_remedy(server.address, server.error)}. No leader can be elected until then"
-        if server.exceeded_timeout:
-            remedy += f". If it is only slow, {_timeout_remedy(server)}"
-        yield danger(subject, f"is unreachable: {server.error}", remedy)
-        return
-    severity = danger if standalone else advice  # a quorum tolerates one failure
-    if server.exceeded_timeout:
-        text = f"accepts connections, but a request timed out after {server.exceeded_timeout:g} s"
-        remedy = f"if it is slow or far away, {_timeout_remedy(server)}. Otherwise check that this is memcached's port"
-        yield severity(subject, text, remedy)
-        return
-    if server.error:
-        yield severity(
-            subject, f"accepts connections but does not respond like memcached: {server.error}", BYPASS_PROXY_REMEDY
-        )
+    if server.error or not server.reached:
+        yield _explain_error(server, subject, standalone)
         return
     yield check_latency(subject, "responds", server.round_trips, ttl)
     yield from _check_identity(server, subject)
@@ -113,6 +92,27 @@ def check_memcached_server(server: MemcachedServer, ttl: float, standalone: bool
     if standalone:  # a quorum does not rely on a server's loss counters or uptime
         yield from _check_losses(server, ttl, subject) if server.stats else ()
         yield from _check_clock(server, subject)
+
+
+def _explain_error(server: MemcachedServer, subject: str, standalone: bool) -> Finding:
+    """Return the finding about a server that could not be measured."""
+    severity = danger if standalone else advice  # a quorum tolerates one failure
+    # memcached has no error codes: this is the line that it sends.
+    if "Too many open connections" in server.error:
+        return severity(subject, "is at its connection limit", "raise the limit (-c)")
+    if server.refusal and not server.reached:
+        return danger(subject, f"cannot be used: {server.refusal}", REFUSAL_REMEDY)
+    if not server.reached:
+        remedy = f"{connection_remedy(server.address, server.error)}. No leader can be elected until then"
+        if server.exceeded_timeout:
+            remedy += f". If it is only slow, {_timeout_remedy(server)}"
+        return danger(subject, f"is unreachable: {server.error}", remedy)
+    if server.exceeded_timeout:
+        text = f"accepts connections, but a request timed out after {server.exceeded_timeout:g} s"
+        remedy = f"if it is slow or far away, {_timeout_remedy(server)}. Otherwise check that this is memcached's port"
+        return severity(subject, text, remedy)
+    text = f"accepts connections but does not respond like memcached: {server.error}"
+    return severity(subject, text, BYPASS_PROXY_REMEDY)
 
 
 def _timeout_remedy(server: MemcachedServer) -> str:

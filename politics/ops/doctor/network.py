@@ -82,11 +82,11 @@ def _check_addresses(network: HostNetwork) -> Iterator[Finding]:
     if network.published:
         yield fine("address", f"this host advertises {network.published} (from $POLITICS_ADVERTISE)")
     elif first.is_loopback and chosen:
-        yield fine("address", f"{first}: services, feeds and buckets are reachable from this host only")
+        yield fine("address", f"{first}: services here are reachable from this host only")
     elif first.is_loopback:
         yield advice(
             "address",
-            "this host has only a loopback address, so other hosts cannot reach its services, feeds and buckets",
+            "this host has only a loopback address, so other hosts cannot reach its services or workers",
             "connect it to a network if you need other hosts; running workers detect the change",
         )
     elif first.is_link_local:

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from election.durations import format_duration
+from election.durations import format_run_time
 from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import Reason, format_time
 from politics.ops.overview.row import Row
@@ -52,7 +52,7 @@ class LastRun(NamedTuple):
         """The outcome and the duration, e.g. `done in 4.0 s`."""
         if self.seconds is None:
             return self.outcome
-        return f"{self.outcome} {'in' if self.outcome == DONE else 'after'} {run_duration(self.seconds)}"
+        return f"{self.outcome} {'in' if self.outcome == DONE else 'after'} {format_run_time(self.seconds)}"
 
 
 def state_label(row: Row) -> str:
@@ -124,11 +124,6 @@ def iso_tick(instant_ms: int | None) -> str | None:
 def iso_time(seconds: float | None) -> str | None:
     """Format a Unix time as ISO 8601 in UTC, in whole seconds. Return None for an unknown time, which may be 0."""
     return format_time(seconds) if seconds else None
-
-
-def run_duration(seconds: float) -> str:
-    """Format the duration of a run: `312 ms`, `4.0 s` or `1 min 12 s`."""
-    return f"{seconds * 1000:.0f} ms" if seconds < 1 else format_duration(seconds)
 
 
 def roughly(seconds: float) -> str:

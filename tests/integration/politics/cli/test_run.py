@@ -206,3 +206,10 @@ def test_load_error_shows_only_the_users_frames(tmp_path: Path, code: str, lines
     *trace, last = outcome.err.splitlines()
     assert (outcome.status, len(trace)) == (1, lines), outcome.err
     assert last.startswith(f"politics: {target} cannot be loaded: {said}")
+
+
+def test_help_gives_the_defaults() -> None:
+    text = " ".join(commands.politics("run", "--help").out.split())
+    expected = {"--iteration-length": "60s", "--lease-ttl": "10s", "--sticky": "off", "--on-failover": "rerun"}
+    for option, default in expected.items():
+        assert text.partition(option)[2].partition("[default: ")[2].startswith(f"{default}]"), option

@@ -267,7 +267,7 @@ def test_trigger_runs_the_job_once(make_stage: MakeStage, old_store: str) -> Non
     assert re.search(rf"^triggered .*\n.*{re.escape(ran)} (is running|finished) it as ", ended.out)
     (begun,) = starts(stage)
     assert (begun["who"], begun["takeover"]) == (leader.name, False)
-    assert f"finished it as {begun['tick']}\n" in ended.out
+    assert f"(tick {begun['tick']})\n" in ended.out
     successor, _ = stage.elected(after=leader.send(signal.SIGKILL))
     assert politics(stage, "pause").status == 0
     assert politics(stage, "trigger", "--wait", 60).status == 0, "also while the group is paused"
