@@ -24,6 +24,21 @@ class Mailer(TokenWorker):
     def perform(self, term):
         term.lost.wait()
 """
+AS_NOBODY = """
+import contextlib, os, sys
+from election.errors import StoreUnusable
+from politics import TokenWorker
+
+def process(path):
+    TokenWorker(group="mailer", store=f"sqlite:///{path}", announce=False).process(print)
+
+# The other user may be unable to read the checkout. A first failure, on a directory, imports all that a failure needs.
+with contextlib.suppress(StoreUnusable):
+    process(os.path.dirname(sys.argv[1]))
+os.setgid(65534)
+os.setuid(65534)
+process(sys.argv[1])
+"""
 
 
 def directory_at_path(path: Path) -> None:
@@ -86,18 +101,12 @@ def test_commands_fail_without_a_traceback(tmp_path: Path, command: tuple[str, .
     ("mode", "why"), [(0o600, "Permission denied"), (0o666, "attempt to write a readonly database")]
 )
 def test_permission_denied_fails_at_start(mode: int, why: str) -> None:
-    program = (
-        "import os, sys, discovery.signals, election.stores.sqlite.register\n"
-        "from politics import TokenWorker\n"
-        "os.setgid(65534); os.setuid(65534)\n"
-        "TokenWorker(group='mailer', store=sys.argv[1], announce=False).process(print)"
-    )
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "leases.db"
         path.touch()
         path.chmod(mode)
         path.parent.chmod(0o755)
-        command = [sys.executable, "-c", program, f"sqlite:///{path}"]
+        command = [sys.executable, "-c", AS_NOBODY, str(path)]
         ended = warm.run(command, capture_output=True, text=True, timeout=60)
     assert ended.returncode == 1
     assert f"StoreUnusable: mailer: SQLite store {path} cannot be used: " in ended.stderr
