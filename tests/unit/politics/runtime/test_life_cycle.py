@@ -115,7 +115,7 @@ import os, signal, sys, time
 from politics import TokenWorker
 from politics.runtime import daemon
 
-daemon.ONE_REQUEST = 60.0
+daemon.DUPLICATE_SIGNAL_SECONDS *= 60
 
 def work(term):
     os.kill(os.getpid(), signal.Signals[sys.argv[1]])
