@@ -118,6 +118,24 @@ def test_finish_on_stop_cancels_a_job_only_after_its_grace(start, fake_clock, se
     assert not daemon.running
 
 
+def test_second_stop_interrupts_a_job_that_may_finish(start, fake_clock):
+    terms = []
+
+    def job(term):
+        terms.append(term)
+        term.lost.wait()
+
+    daemon = start(job, finish_on_stop=True, grace=600)
+    advance_until(fake_clock, lambda: terms)
+    daemon._politics_life_cycle.shut_down("the first stop(), which would block this thread")
+    fake_clock.advance(10)
+    assert not terms[0].lost.is_set()
+    before = fake_clock.now()
+    daemon.stop()
+    assert terms[0].lost.is_set()
+    assert (daemon.running, fake_clock.now()) == (False, pytest.approx(before, abs=1))
+
+
 def test_finish_on_stop_does_not_delay_an_idle_worker(start, fake_clock):
     runs = []
     daemon = start(recorder(runs, "only"), finish_on_stop=True, grace=600)
