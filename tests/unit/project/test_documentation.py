@@ -153,6 +153,8 @@ NEEDS_STUBS = ROOT / "docs/security.md"
 def test_python_snippets_run(page: Path, tmp_path: Path) -> None:
     """Each block runs as a separate module. Code under `if __name__ == "__main__"` is skipped."""
     for number, code in enumerate(blocks(page), 1):
+        if re.search(r"^(from|import) django\b", code, re.MULTILINE):
+            pytest.importorskip("django", reason="Django comes with the dev extra: make test-all")
         (tmp_path / f"block {number:03}.py").write_text(code)
     command = [sys.executable, "-c", RUNNER, str(ROOT / "examples/shop")]
     done = warm.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
