@@ -9,6 +9,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
+from urllib.parse import urlsplit
 
 import httpx
 import httpx2
@@ -114,6 +115,36 @@ def connect(request, shop):
     return connect
 
 
+@pytest.fixture
+def shorten_connect_timeout(monkeypatch):
+    """Return a function that gives one port a short connect timeout, which a healthy provider could miss."""
+    ports, seconds = set(), 0.2
+
+    def shorten_for_httpx(transport, name):
+        send = getattr(transport, name)
+
+        def send_with_timeout(self, request):
+            if request.url.port in ports:
+                request.extensions = {**request.extensions, "timeout": {"connect": seconds}}
+            return send(self, request)
+
+        monkeypatch.setattr(transport, name, send_with_timeout)
+
+    for library in (httpx, httpx2):
+        shorten_for_httpx(library.HTTPTransport, "handle_request")
+        shorten_for_httpx(library.AsyncHTTPTransport, "handle_async_request")
+
+    send = requests.adapters.HTTPAdapter.send
+
+    def send_with_timeout(self, request, **options):
+        if urlsplit(request.url).port in ports:
+            options["timeout"] = (seconds, DEADLINE)
+        return send(self, request, **options)
+
+    monkeypatch.setattr(requests.adapters.HTTPAdapter, "send", send_with_timeout)
+    return ports.add
+
+
 def spread(send, url=f"{API}/orders", count=6):
     return Counter(send("GET", url).headers["Provider"] for _ in range(count))
 
@@ -197,23 +228,23 @@ def test_errors_belong_to_the_http_library(shop, connect):
         connect(cooldown=-1)
 
 
-def test_connect_timeout_fails_over(shop, connect):
+def test_connect_timeout_fails_over(shop, connect, shorten_connect_timeout):
     up, full = shop.provider(), shop.provider(listening=False)
     full.socket.listen(0)
     with socket.create_connection(full.server_address):  # fills the backlog, so further connections hang
         send = connect()
-        timeout = (0.2, DEADLINE) if "Session" in repr(send) else (0.2, DEADLINE, DEADLINE, DEADLINE)
-        assert {send("GET", API, timeout=timeout).headers["Provider"] for _ in range(2)} == {up.url}
+        shorten_connect_timeout(full.server_port)
+        assert {send("GET", API, timeout=DEADLINE).headers["Provider"] for _ in range(2)} == {up.url}
 
 
-def test_every_failure_before_sending_fails_over(shop, connect):
+def test_every_failure_before_sending_fails_over(shop, connect, shorten_connect_timeout):
     up, silent = shop.provider(), shop.stack.enter_context(socket.create_server((LOOPBACK, 0)))
     shop.announce(up.url.replace("http:", "https:"))  # it does not speak TLS
     shop.announce(f"https://{LOOPBACK}:{silent.getsockname()[1]}")  # the handshake times out
     shop.announce("http://a..example.com")
     send = connect()
-    timeout = (0.3, DEADLINE) if "Session" in repr(send) else (0.3, DEADLINE, DEADLINE, DEADLINE)
-    assert [send("POST", API, json=number, timeout=timeout).status_code for number in range(6)] == [200] * 6
+    shorten_connect_timeout(silent.getsockname()[1])
+    assert [send("POST", API, json=number, timeout=DEADLINE).status_code for number in range(6)] == [200] * 6
     assert len(up.received) == 6
 
 
