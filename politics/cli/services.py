@@ -67,8 +67,8 @@ def services(
                 threading.Thread(target=print_changes, args=reporting, name="report", daemon=True).start()
                 number = signals.get()
             raise typer.Exit(128 + number if number else 1)
-        with registry.watch():  # makes the registry repeat its query, in case a reply is lost
-            threading.Event().wait(BROWSE_SECONDS)
+        registry.providers()  # a listing makes the registry repeat its query, in case a reply is lost
+        threading.Event().wait(BROWSE_SECONDS)
         rows = [describe_service(provider) for provider in registry.providers(loans=True)]
     if as_json:
         out.print(json.dumps(rows))
