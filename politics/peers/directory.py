@@ -296,7 +296,7 @@ def listening(register: Register | None = None, *, thorough: bool = False) -> It
                 raise
 
         def peers() -> list[Peer]:
-            mdns_peers = listener.peers(thorough=thorough) if listener else []
+            mdns_peers = listener.peers(thorough=thorough, is_only_source=board is None) if listener else []
             if board:
                 board.settle(DISCOVERY_SECONDS)
             found = union(store_peers.all(), mdns_peers)

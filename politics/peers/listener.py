@@ -8,6 +8,7 @@ import logging
 import threading
 from collections.abc import Iterator
 
+from discovery.addresses import is_this_host
 from discovery.beacon import Beacon, Change, Sighting
 from election.clock import SystemClock
 from politics.peers.peer import ANNOUNCEMENT_KIND, DiscoveredPeers, Peer, listen_deadline, parse
@@ -28,20 +29,24 @@ class MdnsListener:
         self._peers = DiscoveredPeers()
         self._changed = threading.Event()
         self._last_reply_at: float | None = None
+        self._has_heard_another_host = False
         self._has_waited = False
         self._beacon = Beacon(interfaces(), period=heartbeat()).start()
         self._started_at = clock.now()  # don't count the time spent opening sockets
         self._beacon.browse(ANNOUNCEMENT_KIND, self._on_sighting)
         self._beacon._requery_while(lambda: not self._has_waited)
 
-    def peers(self, *, thorough: bool) -> list[Peer]:
+    def peers(self, *, thorough: bool, is_only_source: bool) -> list[Peer]:
         """Return the members. The first call blocks until they have had time to reply (`listen_deadline`).
 
         Args:
             thorough: wait for all of `DISCOVERY_SECONDS`, even if the replies have stopped. A busy member replies late.
+            is_only_source: no store lists the members. If any is on another host, this waits as for `thorough`, because
+                the network may have lost a reply.
         """
         while not self._has_waited:
-            last_reply_at = None if thorough else self._last_reply_at
+            may_miss_members = is_only_source and self._has_heard_another_host
+            last_reply_at = None if thorough or may_miss_members else self._last_reply_at
             remaining = listen_deadline(self._started_at, last_reply_at, heartbeat()) - clock.now()
             self._has_waited = remaining <= 0
             clock.wait(self._changed, max(0.0, remaining))
@@ -54,6 +59,8 @@ class MdnsListener:
 
     def _on_sighting(self, change: Change, sighting: Sighting) -> None:
         record(self._peers, change, sighting)
+        if sighting.source and not is_this_host(sighting.source):
+            self._has_heard_another_host = True
         self._last_reply_at = clock.now() if self._peers else None
         self._changed.set()
 

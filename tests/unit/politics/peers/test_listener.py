@@ -1,11 +1,12 @@
 """`politics status` starts to listen before its imports, and nothing else notices. A check listens for longer."""
 
+import contextlib
 import logging
 import uuid
 
 import pytest
 
-from discovery.beacon import Beacon
+from discovery.beacon import Beacon, Sighting
 from discovery.errors import MulticastUnavailable
 from politics.__main__ import STATUS_OPTIONS, _runs_status
 from politics.cli import load
@@ -91,4 +92,26 @@ def test_only_a_check_keeps_listening_after_a_reply(
     with Beacon() as worker:
         worker.announce(ANNOUNCEMENT_KIND, Peer(uuid.uuid4().hex, "a", "web1", 1).properties())
         politics("status", *words, "--store", f"memory://{uuid.uuid4().hex}")
+    assert (replies[-1] is not None) is stops_early
+
+
+@pytest.mark.parametrize(
+    ("source", "is_only_source", "stops_early"),
+    [("192.0.2.9", True, False), ("192.0.2.9", False, True), ("127.0.0.1", True, True)],
+)
+def test_listener_waits_for_lost_replies_if_only_mdns_lists_other_hosts(
+    source: str, is_only_source: bool, stops_early: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replies = []
+
+    def deadline_now(started: float, last: float | None, heartbeat: float) -> float:
+        replies.append(last)
+        return started
+
+    monkeypatch.setattr(listener, "listen_deadline", deadline_now)
+    member = Peer(uuid.uuid4().hex, "a", "web1", 1)
+    reply = Sighting(ANNOUNCEMENT_KIND, "peer-0123456789abcdef", member.properties(), (source,), 3.0, source)
+    with contextlib.closing(listener.MdnsListener()) as mdns:
+        mdns._on_sighting("added", reply)
+        assert member.id in [peer.id for peer in mdns.peers(thorough=False, is_only_source=is_only_source)]
     assert (replies[-1] is not None) is stops_early
