@@ -7,10 +7,13 @@ Each new connection asks the provider first. If clients kept a login until it wa
 rotation, and a server that counts failed logins would lock the account.
 
 A connection is often opened to renew a lease, so it must not depend on a provider that is slow or down. The provider
-therefore runs on a thread of its own, and the connection soon falls back to the last login.
+therefore runs on a thread of its own, and the connection soon falls back to the last login. That login may
+have expired, so `LoginGate` limits how often it is sent.
 """
 
+import functools
 import importlib
+import inspect
 import logging
 import re
 import sys
@@ -22,6 +25,7 @@ from typing import Any, TypeVar
 from election.clock import uptime
 from election.errors import StoreUnavailable
 from election.runtime.forks import ProcessLocal
+from election.stores.failed_logins import LoginGate, LoginRejected
 
 log = logging.getLogger("election")
 
@@ -30,6 +34,10 @@ REUSE_SECONDS = 1.0
 """How long a call's result serves further connections, so that an outage of the store does not flood the provider."""
 FALLBACK_WAIT_SECONDS = 0.25
 """How long a call may delay a connection that can try the last login instead."""
+SHARED_LOGIN_SECONDS = 1.0
+"""How long one thread's login may delay the others, which wait to see whether it is rejected."""
+SHARED_FALLBACK_SECONDS = 3.0
+"""The same while the provider has not returned. By then, one of ordinary speed has supplied a new login."""
 MAX_WAIT_SECONDS = 10.0
 """How long a call may delay a connection that has no other login."""
 HUNG_CALL_SECONDS = 60.0
@@ -39,8 +47,17 @@ MIN_ECHO_CHARACTERS = 12
 ECHO_PREFIX_CHARACTERS = 24
 """How much of a password to look for in an error message, which may truncate it."""
 
-_REJECTION = re.compile(r"authentication failed|access denied for|invalid password|access token", re.I)
+RDS_PROXY_THROTTLED = "too many competing requests"
+"""Part of RDS Proxy's response to a burst of IAM logins. It also says "authentication failed", but is an outage."""
+RDS_PROXY_WRONG_PASSWORD = "password that was provided for the role"
+"""Part of RDS Proxy's response to a wrong password on PostgreSQL."""
+
+_REJECTION = re.compile(
+    f"authentication failed|access denied for|invalid password|access token|{RDS_PROXY_WRONG_PASSWORD}", re.I
+)
 """Drivers report a rejected login as text. After a miss, it is the next connection that gets the new login."""
+_MISSING_ARGUMENT = re.compile(r"\(\) missing \d+ required [\w-]+ arguments?: '(\w+)'")
+"""Python's message for a call with too few arguments. The group is the first missing one."""
 
 C = TypeVar("C")
 
@@ -61,6 +78,8 @@ class ProvidedLogin:
 
 _last_logins: dict[str, ProvidedLogin] = {}
 """By the provider's name, so that a store that is opened again, as by gevent's backup renewer, has a fallback too."""
+_gates = ProcessLocal[dict[tuple[str, str], LoginGate]](dict)
+"""By the provider's name and the server, so that a store and a job queue in the same database share one."""
 
 
 @dataclass
@@ -121,31 +140,36 @@ class LoginSource:
         self._has_logged_in = False
         self._logged_problem = ""
         self._slowest_call_seconds = 0.0
+        self._seconds_spent = 0.0
+        self._import_started_at: float | None = None
 
-    def connect(self, open_with: Callable[[ProvidedLogin], C]) -> C:
+    def connect(self, open_with: Callable[[ProvidedLogin], C], server: str = "") -> C:
         """Return `open_with(login)`. If the server rejects that login, try once more with a new one.
+
+        `server` is the address that `open_with` connects to. A login that one server rejects may work on another.
 
         Raises:
             StoreUnavailable: The provider has failed, or the server rejects its latest login. A rejection is permanent
                 until a login has worked. Other errors of `open_with` pass through.
         """
-        login = self._current_login()
+        gate = _gates.get().setdefault((self.name, server), LoginGate())
+        call = self._call(REUSE_SECONDS)
+        self._wait_for_login(call)
         for is_retry in (False, True):
+            wait_seconds = SHARED_LOGIN_SECONDS if call.done.is_set() else SHARED_FALLBACK_SECONDS
             try:
-                connection = open_with(login)
-            except Exception as exc:
-                rejection = _describe_rejection(exc, login.password)
-                if not rejection:
-                    raise
+                connection = gate.log_in(self._latest_login, functools.partial(_log_in, open_with), wait_seconds)
+            except LoginRejected as rejected:
+                rejection = str(rejected)
+                login = rejected.login
             else:
                 self._has_logged_in = True
                 return connection
-            if is_retry or (new_login := self._login_after(login)) == login:
+            if is_retry or self._login_after(login) == login:
                 break
-            login = new_login
         # Raised outside of the `except` block, because the driver's error may hold the password.
         message = f"{rejection} (the login is from {OPTION}={self.name})"
-        if login.password.endswith("\n"):
+        if self._latest_login().password.endswith("\n"):
             message += ". The password ends with a newline: call strip() on it"
         raise StoreUnavailable(message, permanent=not self._has_logged_in)
 
@@ -154,22 +178,37 @@ class LoginSource:
         self._wait_for(self._call(REUSE_SECONDS))
         return self._slowest_call_seconds
 
-    def _current_login(self) -> ProvidedLogin:
-        """Return the provider's login, or the last one if the provider fails or is slow."""
-        call = self._call(REUSE_SECONDS)
+    def refresh(self) -> None:
+        """Wait for the provider, so that the next connection does not use an old login. Raises StoreUnavailable."""
+        self._wait_for(self._call(reuse_seconds=0.0))
+
+    def seconds_spent(self) -> float:
+        """Return how long the provider's import and calls have taken in total, including one that is running."""
+        started_at = self._import_started_at
+        call = self._calls.get().latest
+        if call and call.ended_at is None:
+            started_at = call.started_at
+        if started_at is None:
+            return self._seconds_spent
+        return self._seconds_spent + uptime() - started_at
+
+    def _latest_login(self) -> ProvidedLogin:
+        return _last_logins[self.name]
+
+    def _wait_for_login(self, call: _Call) -> None:
+        """Wait for the provider's login. If there is an earlier one to use, wait only briefly and do not raise."""
         if self.name not in _last_logins:
             self._wait_for(call)
         elif call.wait(FALLBACK_WAIT_SECONDS) and call.problem != self._logged_problem:
             self._logged_problem = call.problem
             if call.problem:
                 log.warning("using the last login, because %s=%s %s", OPTION, self.name, call.problem)
-        return _last_logins[self.name]
 
-    def _login_after(self, rejected: ProvidedLogin) -> ProvidedLogin:
+    def _login_after(self, rejected: object) -> ProvidedLogin:
         """Ask the provider again, unless a newer login has arrived. It may return the same one."""
-        if _last_logins[self.name] == rejected:
-            self._wait_for(self._call(reuse_seconds=0.0))
-        return _last_logins[self.name]
+        if self._latest_login() == rejected:
+            self.refresh()
+        return self._latest_login()
 
     def _wait_for(self, call: _Call) -> None:
         if not call.wait(MAX_WAIT_SECONDS):
@@ -195,6 +234,8 @@ class LoginSource:
         return call
 
     def _import(self) -> Any:
+        started_at = uptime()
+        self._import_started_at = started_at
         try:
             module = importlib.import_module(self._module)
         except ImportError as exc:
@@ -206,13 +247,20 @@ class LoginSource:
             if callable(provider) or hasattr(provider, "get_credentials"):
                 return provider
             problem = "is not a function. Define one that returns the password, and name it as module:function"
+        finally:
+            self._import_started_at = None
+            self._seconds_spent = max(self._seconds_spent, uptime() - started_at)  # threads share one import
         raise self._error(problem, permanent=True)
 
     def _run(self, call: _Call) -> None:
         try:
             result = self._ask_provider()
         except BaseException as exc:  # noqa: BLE001 - its text may contain a secret
-            call.problem = f"raised {type(exc).__name__}. Call it yourself to see why"
+            if _lacks_own_argument(self._provider, exc):
+                call.problem = "needs arguments. Name an instance of it, or a function without parameters that calls it"
+                call.permanent = True
+            else:
+                call.problem = f"raised {type(exc).__name__}. Call it yourself to see why"
         else:
             login = _read_login(result)
             if login is None:
@@ -220,7 +268,9 @@ class LoginSource:
                 call.permanent = True
             elif call is self._calls.get().latest:  # an abandoned call's login is old
                 _last_logins[self.name] = login
-        self._slowest_call_seconds = max(self._slowest_call_seconds, uptime() - call.started_at)
+        seconds = uptime() - call.started_at
+        self._slowest_call_seconds = max(self._slowest_call_seconds, seconds)
+        self._seconds_spent += seconds
         call.end()
 
     def _ask_provider(self) -> object:
@@ -235,6 +285,23 @@ class LoginSource:
         return StoreUnavailable(f"{OPTION}={self.name} {problem}", permanent=permanent)
 
 
+def _lacks_own_argument(provider: Any, error: BaseException) -> bool:
+    """Return whether `error` says that a parameter of the provider itself is missing, and not one of a call inside it.
+
+    The signature alone proves nothing, because a decorator may supply the arguments.
+    """
+    missing = isinstance(error, TypeError) and _MISSING_ARGUMENT.search(str(error))
+    if not missing:
+        return False
+    called = provider
+    if not isinstance(provider, type):
+        called = getattr(provider, "get_credentials", provider)
+    try:
+        return missing[1] in inspect.signature(called).parameters
+    except (TypeError, ValueError):  # it has no signature
+        return False
+
+
 def _read_login(result: object) -> ProvidedLogin | None:
     match result:
         case str(password) | (str(password),) | (None, str(password)) if password:
@@ -244,12 +311,25 @@ def _read_login(result: object) -> ProvidedLogin | None:
     return None
 
 
+def _log_in(open_with: Callable[[ProvidedLogin], C], login: ProvidedLogin) -> C:
+    """Return `open_with(login)`. Raise `LoginRejected` in place of an error that another login might avoid."""
+    try:
+        return open_with(login)
+    except Exception as exc:
+        rejection = _describe_rejection(exc, login.password)
+        if not rejection:
+            raise
+    raise LoginRejected(rejection, login)
+
+
 def _describe_rejection(error: Exception, password: str) -> str:
     """Return the text to show if another login might avoid `error`, or else ""."""
     secret = password.split("/?Action=")[-1]  # an AWS token starts with the server's address, which any error names
     if len(secret) >= MIN_ECHO_CHARACTERS and secret[:ECHO_PREFIX_CHARACTERS] in str(error):
         return "The server has rejected the login. Its response is not shown, because it quotes the password"
     text = " ".join(str(error).split())
+    if RDS_PROXY_THROTTLED in text:
+        return ""
     is_refusal = isinstance(error, StoreUnavailable) and error.permanent
     if is_refusal or _REJECTION.search(text):
         return text

@@ -309,7 +309,7 @@ class Database:
             return statement.run(user_connection.connection, self._connections.dialect, values or {}, _execute)
         if isinstance(statement, Change) and self.returning:
             statement = statement.whole
-        found = self._retry_conflicts(lambda: self._run(statement, values or {}))
+        found = self._retry(lambda: self._run(statement, values or {}))
         if not statement.is_select:
             if safe:
                 self._sync()
@@ -329,6 +329,22 @@ class Database:
             with self._transaction_on_server(connection, writes=not statement.is_select):
                 return _outcome(connection.execute(statement, values))
 
+    def _retry(self, work: Callable[[], T]) -> T:
+        """Call `work`, retrying conflicts. If it is denied and a provider supplies the login, try once more with that.
+
+        Vault revokes a short-lived user's privileges, but leaves its pooled connections open.
+        """
+        try:
+            return self._retry_conflicts(work)
+        except StoreUnavailable as error:
+            was_denied = error.permanent and error.__cause__ is not None  # a provider's rejected login has no cause
+            if not (was_denied and self._renew_login()):
+                raise
+        return self._retry_conflicts(work)
+
+    def _renew_login(self) -> bool:
+        return isinstance(self._connections, DatabaseServer) and self._connections.renew_login()
+
     def _retry_conflicts(self, work: Callable[[], T]) -> T:
         """Call `work`, retrying while its transaction is rolled back because of a conflict."""
         end = time.monotonic() + LOCK_TIMEOUT_SECONDS
@@ -347,7 +363,7 @@ class Database:
             with self.transaction() as connection:
                 return work(connection)
 
-        return self._retry_conflicts(once)
+        return self._retry(once)
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[Connection]:

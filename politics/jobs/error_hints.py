@@ -1,5 +1,6 @@
 """Translate database errors into messages that explain the fix."""
 
+from election.stores.credentials import RDS_PROXY_THROTTLED, RDS_PROXY_WRONG_PASSWORD
 from election.stores.urls import HOSTNAME_MISMATCH_HINT
 from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS
 
@@ -23,6 +24,8 @@ ERROR_HINTS: dict[str, tuple[str, bool]] = {
     "57014": TIMED_OUT,
     "25006": READ_ONLY,
     "42501": (PERMISSION_HINT, True),
+    RDS_PROXY_THROTTLED: ("", False),  # first, because the next entries match it too
+    RDS_PROXY_WRONG_PASSWORD: ACCESS_DENIED,
     "28P01": ACCESS_DENIED,
     "authentication failed": ACCESS_DENIED,
     "statement pooling mode": (

@@ -25,7 +25,7 @@ from election.errors import StoreUnavailable, StoreUnusable
 from election.stores.credentials import ProvidedLogin
 from election.stores.mysql import access
 from election.stores.mysql.register import READ_ONLY_FLAGS, is_any_on
-from election.stores.mysql.session import open_connection
+from election.stores.mysql.session import describe_endpoint, open_connection
 from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS, DatabaseServer
 
 NOW = literal_column("(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)", Double)
@@ -107,7 +107,8 @@ class MySQLServer(DatabaseServer):
 
     def _connect(self, seconds: float) -> Any:
         if self._logins:
-            return self._logins.connect(lambda login: self._log_in(seconds, login))
+            servers = [describe_endpoint(self._settings, each, self._path) for each in self._settings.endpoints]
+            return self._logins.connect(lambda login: self._log_in(seconds, login), ",".join(servers))
         return self._log_in(seconds, None)
 
     def _log_in(self, seconds: float, login: ProvidedLogin | None) -> Any:

@@ -183,6 +183,18 @@ class DatabaseServer(abc.ABC):
             while True:
                 _drop(idle.pop()[0])
 
+    def renew_login(self) -> bool:
+        """Make the next connection use the credential provider's current login. Return False if there is no provider.
+
+        Raises:
+            StoreUnavailable: the provider has failed.
+        """
+        if not self._logins:
+            return False
+        self._logins.refresh()
+        self.close()
+        return True
+
     def close(self) -> None:
         """Close this process's idle connections."""
         if pool := self._pool.peek():

@@ -8,7 +8,8 @@ import pickle
 import subprocess
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ import pytest
 from discovery import Registry
 from election import Lock, Register, StoreUnavailable, look
 from election.record import State
-from election.stores import credentials, public_url
+from election.stores import credentials, failed_logins, public_url
 from politics.jobs import Queue
 from politics.ops.doctor.checks import check_store
 from politics.ops.doctor.findings import Finding
@@ -194,6 +195,140 @@ def test_rotation_does_not_lock_the_account(folder: Path, opened: Opened, monkey
     with MySQLServer("max-password-errors=1") as server:
         account = Account("mysql", server, folder)
         assert_follows_a_rotation(opened(account.url), account)
+
+
+@pytest.fixture(params=["redis", pytest.param("mysql", marks=pytest.mark.skipif(bool(MYSQLD), reason="needs MariaDB"))])
+def counted_account(request: pytest.FixtureRequest, server_of: Callable[[str], Any], folder: Path) -> Iterator[Account]:
+    """An account whose failed logins are counted. MariaDB locks it after five."""
+    if request.param == "redis":
+        yield Account("redis", server_of("redis"), folder)
+        return
+    with MySQLServer("max-password-errors=5") as server:
+        yield Account("mysql", server, folder)
+
+
+def test_rejected_token_is_resent_only_with_backoff_while_the_provider_fails(
+    counted_account: Account, opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failed_logins, "REFUSAL_PAUSES_SECONDS", (3600.0,))
+    account = counted_account
+    register = opened(account.url)
+    register.identity()
+    register.close()
+    password = account.change_password()
+    account.secret_file.unlink()
+    for _ in range(10):
+        assert not rejection(register.identity).permanent
+    assert account.failed_logins() == 1
+    account.secret_file.write_text(password)
+    assert register.identity()
+
+
+def test_threads_try_an_expired_token_once_while_the_provider_is_slow(
+    counted_account: Account, opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failed_logins, "REFUSAL_PAUSES_SECONDS", (3600.0,))
+    monkeypatch.setattr(credentials, "SHARED_LOGIN_SECONDS", DEADLINE)
+    monkeypatch.setattr(credentials, "SHARED_FALLBACK_SECONDS", DEADLINE)
+    account = counted_account
+    identity = opened(account.url).identity()
+    responds = sys.modules[account.user].responds
+    responds.clear()
+    account.rotate()
+    with ThreadPoolExecutor(8) as pool:
+        try:
+            results = [pool.submit(opened(account.url).identity) for _ in range(8)]
+            until(account.failed_logins)
+        finally:
+            responds.set()
+        assert [result.result() for result in results] == [identity] * 8
+    assert account.failed_logins() == 1
+
+
+@on_each_server
+@pytest.mark.nightly
+def test_hung_provider_costs_no_short_lease(account: Account, opened: Opened) -> None:
+    observer = opened(account.admin_url)
+    with Lock(account.user, store=opened(account.url), ttl=2) as term:
+        responds = sys.modules[account.user].responds
+        responds.clear()
+        try:
+            for _ in range(4):
+                account.cut_connections()
+                wait_for_renewal(observer, term.name)
+            assert term.valid
+        finally:
+            responds.set()
+
+
+@pytest.mark.parametrize(
+    ("command", "status"), [("status", 1), ("status --check", 2), ("status bill mail", 1), ("doctor", 1)]
+)
+@pytest.mark.nightly
+@on("mysql", "redis")
+@pytest.mark.skipif(bool(MYSQLD), reason="Access_denied_errors is MariaDB's")
+def test_refused_command_makes_at_most_two_failed_logins(account: Account, command: str, status: int) -> None:
+    with_password = account.url.replace(f"{account.user}@", f"{account.user}:wrong@").partition("&")[0]
+    with_tokens = account.url.replace(":password", ":wrong_token")
+    for url, expected in [(with_password, 1), (with_tokens, 2)]:
+        before = account.failed_logins()
+        assert politics(*command.split(), "--store", url).status == status
+        assert account.failed_logins() - before == expected
+
+
+@on("redis")
+def test_refused_status_makes_one_failed_login_and_the_next_one_tries_again(account: Account) -> None:
+    password = account.change_password()
+    assert "cannot be used" in politics("status", "--store", account.url).said
+    assert account.failed_logins() == 1
+    account.secret_file.write_text(password)
+    assert "cannot be used" not in politics("status", "--store", account.url).said
+
+
+@on("redis")
+def test_doctor_blames_a_provider_that_hangs(account: Account, opened: Opened, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(credentials, "MAX_WAIT_SECONDS", 0.01)
+    findings = check_store(opened(account.url.replace(":password", ":hang")), True, 10, [])
+    assert [(each.level, each.subject) for each in findings] == [("danger", "credential_provider")]
+
+
+@pytest.mark.nightly
+@on("redis")
+def test_health_check_blames_a_provider_that_hangs(account: Account) -> None:
+    url = account.url.replace(":password", ":hang")
+    command = [sys.executable, "-m", "politics", "status", "--check", "--store", url]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE, check=False)
+    assert done.returncode == 2
+    assert "credential_provider" in done.stdout
+    assert "unreachable" not in done.stdout
+
+
+@on("postgresql")
+def test_job_is_completed_although_its_connections_user_was_revoked(account: Account) -> None:
+    def sql(statement: str) -> None:
+        account.server.sql(statement, account.user)
+
+    old_user = f"{account.user}_old"
+    with contextlib.closing(Queue(account.url)) as owner:
+        owner.put("invoice")
+        sql(f"CREATE ROLE {old_user} LOGIN")
+        sql(f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {old_user}")
+        provider: Any = sys.modules[account.user]
+        provider.user = old_user
+        with contextlib.closing(Queue(account.url.replace(":password", ":user_and_password"))) as queue:
+            job = queue.claim(DEADLINE)
+            assert job
+            with job:
+                provider.user = account.user
+                sql(f"REVOKE ALL ON ALL TABLES IN SCHEMA public FROM {old_user}")
+            assert owner.status(job.id).state == "done"
+
+            provider.user = old_user
+            queue.close()
+            sql(f"REVOKE ALL ON ALL TABLES IN SCHEMA public FROM {account.user}")
+            with pytest.raises(StoreUnavailable, match="permission") as caught:
+                queue.put("denied to both users")
+            assert caught.value.permanent
 
 
 GREENLET_PROGRAM = """

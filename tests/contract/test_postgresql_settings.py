@@ -67,6 +67,26 @@ def test_other_options_are_refused_by_such_a_proxy(postgresql: PostgreSQLServer,
     assert postgresql.sql(SCHEMAS, database) == []
 
 
+@pytest.mark.parametrize(
+    ("message", "permanent"),
+    [
+        ("The IAM authentication failed because of too many competing requests.", False),
+        ("The IAM authentication failed for the role shop. Check the IAM token for this role and try again.", True),
+        ("The password that was provided for the role shop is wrong.", True),
+    ],
+)
+def test_rds_proxy_throttling_is_an_outage_and_its_rejection_a_refusal(
+    postgresql: PostgreSQLServer, database: str, message: str, permanent: bool
+) -> None:
+    with proxy(postgresql, database, lambda: message) as address:
+        url = f"{address}&options=-cwork_mem%3D8MB"
+        with client(url) as register, Queue(url) as queue:
+            for use in (register.identity, queue.size):
+                with pytest.raises(StoreUnavailable) as caught:
+                    use()
+                assert caught.value.permanent == permanent
+
+
 def test_busy_server_is_not_mistaken_for_such_a_proxy(postgresql: PostgreSQLServer, database: str) -> None:
     postgresql.sql("CREATE SCHEMA billing", database)
     objections = list[str]()

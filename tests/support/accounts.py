@@ -13,13 +13,26 @@ from tests.support.waiting import SOON, until
 SECRET_MARK = "hush-hush"
 """Starts every password, so that a test can search for any of them."""
 PROVIDER = """
+import secrets
+import threading
 from pathlib import Path
 
+responds = threading.Event()
+responds.set()
+user = __name__
+
 def password():
+    responds.wait()
     return Path(__file__).with_suffix(".secret").read_text()
 
+def wrong_token():
+    return secrets.token_hex(16)
+
+def hang():
+    threading.Event().wait()
+
 def user_and_password():
-    return __name__, password()
+    return user, password()
 """
 
 
@@ -73,6 +86,13 @@ class Account:
         draft = self.secret_file.with_suffix(".draft")
         draft.write_text(self.change_password())
         draft.replace(self.secret_file)
+
+    def failed_logins(self) -> int:
+        """Return how many logins of this user have failed on Redis, or of any user on MariaDB."""
+        if self.kind == "mysql":
+            return int(self.server.sql("SHOW GLOBAL STATUS LIKE 'Access_denied_errors'")[0][1])
+        entries = self.server.client.acl_log()
+        return sum(int(entry["count"]) for entry in entries if entry["username"] == self.user)
 
     def cut_connections(self) -> None:
         if self.kind == "postgresql":

@@ -21,7 +21,8 @@ from election.record import MAX_CELL_BYTES
 from election.register import Cell, Swap, lease_names, store_identity
 from election.stores.credentials import LoginSource
 from election.stores.ensemble import EnsembleSettings
-from election.stores.mysql.session import MySQLSession, RolledBack, Row
+from election.stores.failed_logins import connect_unless_refused
+from election.stores.mysql.session import MySQLSession, RolledBack, Row, describe_endpoint
 from election.stores.sql_session import SessionRegister, Version
 
 CREATE_TABLE = (
@@ -94,9 +95,14 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
     def _connect(self, endpoint: tuple[str, int]) -> MySQLSession:
         arguments = (self._settings, endpoint, self._path, self._tls)
-        if self._logins:
-            return self._logins.connect(lambda login: MySQLSession(*arguments, login))
-        return MySQLSession(*arguments)
+        server = describe_endpoint(self._settings, endpoint, self._path)
+
+        def connect() -> MySQLSession:
+            if self._logins:
+                return self._logins.connect(lambda login: MySQLSession(*arguments, login), server)
+            return MySQLSession(*arguments)
+
+        return connect_unless_refused(server, connect)
 
     def _validate(self, session: MySQLSession, endpoint: object) -> None:
         """Create the table and metadata row if missing. Raise `StoreUnavailable` for an unsuitable server or table."""

@@ -64,7 +64,7 @@ class MySQLSession:
         tls: str,
         login: ProvidedLogin | None = None,
     ) -> None:
-        self.endpoint = f"{path or f'{endpoint[0]}:{endpoint[1]}'}/{settings.prefix}"
+        self.endpoint = describe_endpoint(settings, endpoint, path)
         timeout = settings.timeout
         try:
             self._mysql, self._fileno = open_connection(
@@ -123,6 +123,12 @@ class MySQLSession:
         error_class = RolledBack if code in _ROLLED_BACK else StoreUnavailable
         message = f"MySQL at {self.endpoint} cannot be used: {text}{advice and f' ({advice})'}"
         return error_class(message, permanent=permanent)
+
+
+def describe_endpoint(settings: EnsembleSettings, endpoint: tuple[str, int], path: str) -> str:
+    """Return `host:port/database`, or the same with the Unix socket `path` if there is one."""
+    address = path or f"{endpoint[0]}:{endpoint[1]}"
+    return f"{address}/{settings.prefix}"
 
 
 def open_connection(

@@ -8,8 +8,10 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from election.stores.credentials import RDS_PROXY_WRONG_PASSWORD
+
 _SERVER_MESSAGE = re.compile(r"\b(?:FATAL|ERROR): (.*)", re.S)
-_BAD_LOGIN = re.compile(r"authentication failed|no pg_hba\.conf entry|does not exist")
+_BAD_LOGIN = re.compile(rf"authentication failed|no pg_hba\.conf entry|does not exist|{RDS_PROXY_WRONG_PASSWORD}")
 _ABOUT_OPTIONS = re.compile(r"startup (?:parameter|option)|\boptions\b(?!=)", re.I)
 """PgBouncer says "unsupported startup parameter", and RDS Proxy "command-line options". Neon recommends `options=`."""
 _INVALID_SETTING = re.compile(

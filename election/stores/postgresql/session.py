@@ -15,6 +15,7 @@ from psycopg import generators, pq
 from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from election.errors import StoreUnavailable
+from election.stores.credentials import RDS_PROXY_THROTTLED, RDS_PROXY_WRONG_PASSWORD
 from election.stores.idle_connection import new_selector
 from election.stores.postgresql.connection_errors import advice_on_settings, describe_endpoint
 from election.stores.urls import UNESCAPED_PASSWORD_HINT
@@ -26,11 +27,11 @@ Settings = dict[str, Any]
 _PERMANENT_STATES = ("28", "3D", "3F", "42501", "42P10", "42703", "42804")
 # A feature, setting or function that every real PostgreSQL has is missing.
 _NOT_POSTGRESQL = ("0A", "42704", "42883")
-# Permanent connection errors from libpq, Supabase and Neon, which have no SQLSTATE. Translated messages do not match,
-# so they are retried.
+# Permanent connection errors from libpq, Supabase, Neon and RDS Proxy, which have no SQLSTATE. Translated messages do
+# not match, so they are retried.
 _PERMANENT_MESSAGES = ("authentication failed", "does not exist", "no pg_hba.conf entry", "no password supplied",
           "certificate verify failed", "does not match host name", "does not support SSL", "Tenant or user not found",
-          "Endpoint ID is not specified")  # fmt: skip
+          "Endpoint ID is not specified", RDS_PROXY_WRONG_PASSWORD)  # fmt: skip
 
 
 def default_settings(given: Iterable[str]) -> Settings:
@@ -211,11 +212,12 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
     message = exc.diag.message_primary if isinstance(exc, psycopg.Error) else None  # without the statement
     text = " ".join((message or str(exc)).split()) or type(exc).__name__
     state = getattr(exc, "sqlstate", None)
-    permanent = (
-        state.startswith((*_PERMANENT_STATES, *_NOT_POSTGRESQL))
-        if state
-        else any(item in text for item in _PERMANENT_MESSAGES)
-    )
+    if RDS_PROXY_THROTTLED in text:
+        permanent = False
+    elif state:
+        permanent = state.startswith((*_PERMANENT_STATES, *_NOT_POSTGRESQL))
+    else:
+        permanent = any(item in text for item in _PERMANENT_MESSAGES)
     if state == "42501":  # insufficient_privilege
         text += " (grant SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE on its schema to create it)"
     elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # that means wrong column types

@@ -34,6 +34,10 @@ class StoreServer:
 
 def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
     """Yield the findings about a store, for leases of `ttl` seconds."""
+    if server.error.startswith("credential_provider="):
+        problem = server.error.removeprefix("credential_provider=")
+        yield danger("credential_provider", problem, "fix the provider. No leader can be elected until then")
+        return
     if server.error:
         # The operating system's text, as in `connection_remedy`. It selects only the advice.
         reached = not re.search("refused|timed out", server.error)

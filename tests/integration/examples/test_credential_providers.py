@@ -7,21 +7,43 @@ from types import SimpleNamespace
 
 import pytest
 
+from election import StoreUnavailable
 from election.stores.credentials import LoginSource
 from tests.support.documentation import blocks
 from tests.support.processes import ROOT
 
 
-class RDSClient:
-    def __init__(self, service_name: str, region_name: str) -> None:
-        assert service_name == "rds"
+class MetadataClient:
+    """Like the SDKs' objects, one that has missed the metadata service does not look for it again."""
 
+    service_is_up = True
+
+    def __init__(self) -> None:
+        self._has_identity = MetadataClient.service_is_up
+
+    def require_identity(self) -> None:
+        if not self._has_identity:
+            raise LookupError
+
+
+class AWSSession:
+    def __init__(self, region_name: str) -> None:
+        self.region_name = region_name
+
+    def client(self, service_name: str) -> "RDSClient":
+        assert service_name == "rds"
+        return RDSClient()
+
+
+class RDSClient(MetadataClient):
     def generate_db_auth_token(self, DBHostname: str, Port: int, DBUsername: str) -> str:  # noqa: N803
+        self.require_identity()
         return f"aws {DBUsername}@{DBHostname}:{Port}"
 
 
-class AzureCredential:
+class AzureCredential(MetadataClient):
     def get_token(self, scope: str) -> SimpleNamespace:
+        self.require_identity()
         return SimpleNamespace(token=f"azure {scope}", expires_on=0)
 
 
@@ -29,19 +51,21 @@ class GoogleRequest:
     pass
 
 
-class GoogleCredentials:
+class GoogleCredentials(MetadataClient):
     def __init__(self, scopes: list[str]) -> None:
+        super().__init__()
         self._scopes = scopes
         self.token: str | None = None
 
     def refresh(self, request: GoogleRequest) -> None:
         assert isinstance(request, GoogleRequest)
+        self.require_identity()
         self.token = f"google {self._scopes[0]}"
 
 
 GOOGLE_AUTH = SimpleNamespace(default=lambda scopes: (GoogleCredentials(scopes), "project"))
 STUBS = {
-    "boto3": SimpleNamespace(client=RDSClient),
+    "boto3": SimpleNamespace(Session=AWSSession),
     "azure.identity": SimpleNamespace(DefaultAzureCredential=AzureCredential),
     "google": SimpleNamespace(auth=GOOGLE_AUTH),
     "google.auth": GOOGLE_AUTH,
@@ -49,7 +73,7 @@ STUBS = {
 }
 
 
-def test_each_provider_returns_its_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_provider_returns_its_token_after_a_missed_lookup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, stub in STUBS.items():
         monkeypatch.setitem(sys.modules, name, stub)
     (tmp_path / "password").write_text("mounted\n")
@@ -57,6 +81,11 @@ def test_each_provider_returns_its_token(tmp_path: Path, monkeypatch: pytest.Mon
     for name, code in modules.items():
         (tmp_path / f"{name}.py").write_text(code.replace("/run/secrets/shop", tmp_path.as_posix()))
     monkeypatch.syspath_prepend(tmp_path)
+    with monkeypatch.context() as outage:
+        outage.setattr(MetadataClient, "service_is_up", False)
+        for name in list(modules)[1:]:  # the first one reads a file
+            with pytest.raises(StoreUnavailable, match="LookupError"):
+                LoginSource(f"{name}:password").connect(lambda login: login)
 
     assert [LoginSource(f"{name}:password").connect(lambda login: login.password) for name in modules] == [
         "mounted",

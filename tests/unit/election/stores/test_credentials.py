@@ -1,11 +1,12 @@
 """`credential_provider=`, with a stub provider and a stub server. The contract tests use real servers."""
 
+import functools
 import secrets
 import sys
 import threading
 import traceback
 import types
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from redis.credentials import CredentialProvider, UsernamePasswordCredentialProv
 
 from election import open_register
 from election.errors import BadStoreURL, StoreUnavailable
-from election.stores import credentials
+from election.stores import credentials, failed_logins
 from election.stores.credentials import LoginSource, ProvidedLogin
 from tests.support.waiting import DEADLINE
 
@@ -64,6 +65,7 @@ def stub(monkeypatch: pytest.MonkeyPatch) -> Iterator[Stub]:
     module = Stub()
     monkeypatch.setitem(sys.modules, module.__name__, module)
     monkeypatch.setattr(credentials, "uptime", lambda: module.now)
+    monkeypatch.setattr(failed_logins, "uptime", lambda: module.now)
     monkeypatch.setattr(credentials, "FALLBACK_WAIT_SECONDS", DEADLINE)  # a busy host is no slow provider
     yield module
     module.responds.set()
@@ -153,6 +155,82 @@ def test_last_login_is_used_with_one_warning_while_the_provider_raises(
     (warning,) = [message for message in caplog.messages if source.name in message]
     assert "KeyError" in warning
     assert FIRST_TOKEN not in caplog.text
+
+
+def test_rejected_token_is_resent_with_backoff_until_it_works(source: LoginSource, stub: Stub) -> None:
+    stub.issued = ConnectionError()
+    stub.accepted = "another"
+    sent_at = []
+    for second in range(200):
+        stub.now = second
+        before = stub.failed_logins
+        assert not failure(source, stub).permanent
+        if stub.failed_logins > before:
+            sent_at.append(second)
+    assert sent_at == [0, 1, 3, 7, 15, 30, 60, 120, 180]
+    stub.accepted = FIRST_TOKEN
+    stub.now = 240
+    for _ in range(2):
+        assert source.connect(stub.open).password == FIRST_TOKEN
+
+
+def test_rejected_token_is_resent_at_once_if_the_provider_returns_it_again(source: LoginSource, stub: Stub) -> None:
+    stub.accepted = "another"
+    failure(source, stub)
+    stub.accepted = FIRST_TOKEN
+    assert source.connect(stub.open).password == FIRST_TOKEN
+
+
+def test_token_that_one_server_rejects_is_still_sent_to_another(source: LoginSource, stub: Stub) -> None:
+    stub.issued = ConnectionError()
+    stub.accepted = "another"
+    failure(source, stub)
+    assert source.connect(lambda login: login.password, "db2.example.com") == FIRST_TOKEN
+
+
+def test_rds_proxy_throttling_is_no_rejection(stub: Stub) -> None:
+    stub.accepted = "another"
+    stub.refusal = "The IAM authentication failed because of too many competing requests."
+    with pytest.raises(OSError, match="competing"):
+        stub.source().connect(stub.open)
+
+
+def test_token_that_rds_proxy_calls_wrong_is_replaced(source: LoginSource, stub: Stub) -> None:
+    stub.refusal = "The password that was provided for the role shop is wrong."
+    stub.rotate()
+    assert source.connect(stub.open).password == SECOND_TOKEN
+
+
+def token_of(user: str) -> str:
+    return FIRST_TOKEN
+
+
+class ProviderForUser(CredentialProvider):
+    def __init__(self, *, user: str, cluster: str) -> None:
+        self.user = user
+
+
+def with_arguments(function: Callable[..., str], *arguments: str) -> Callable[[], str]:
+    """Decorate `function`, keeping its signature."""
+    return functools.wraps(function)(lambda: function(*arguments))
+
+
+@pytest.mark.parametrize("provider", [token_of, ProviderForUser, with_arguments(token_of)])
+def test_provider_that_needs_arguments_is_a_refusal(stub: Stub, provider: object) -> None:
+    vars(stub)["provider"] = provider
+    error = failure(stub.source(":provider"), stub)
+    assert error.permanent
+    assert "arguments" in str(error)
+
+
+def test_decorator_may_supply_the_arguments(stub: Stub) -> None:
+    vars(stub)["provider"] = with_arguments(token_of, "shop")
+    assert stub.source(":provider").connect(stub.open).password == FIRST_TOKEN
+
+
+def test_missing_argument_inside_the_provider_is_an_outage(stub: Stub) -> None:
+    vars(stub)["provider"] = lambda: with_arguments(token_of)()
+    assert not failure(stub.source(":provider"), stub).permanent
 
 
 def test_provider_that_raises_at_first_contact_is_an_outage(stub: Stub) -> None:
