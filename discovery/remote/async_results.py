@@ -10,6 +10,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
 from discovery.remote.deferred import Stream
+from discovery.remote.django import close_broken_connections_soon
 from discovery.remote.per_process import once_per_process
 
 __all__ = ["ASYNC_RESULT_TYPES", "AsyncRunner"]
@@ -139,6 +140,8 @@ async def _capture_exit(coroutine: Coroutine[Any, Any, Any]) -> tuple[Any, BaseE
         return await coroutine, None
     except (SystemExit, KeyboardInterrupt) as exc:
         return None, exc
+    finally:
+        close_broken_connections_soon()
 
 
 async def _next(generator: AsyncGenerator[Any]) -> Any:

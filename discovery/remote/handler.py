@@ -2,7 +2,6 @@
 
 import logging
 import ssl
-import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
@@ -13,9 +12,11 @@ from discovery.remote import objects
 from discovery.remote.async_results import ASYNC_RESULT_TYPES, AsyncRunner
 from discovery.remote.auth import SharedKey
 from discovery.remote.deferred import Deferred, Pending, Stream
+from discovery.remote.django import close_broken_connections
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
 from discovery.remote.handshake import authenticate_client
+from discovery.remote.method_errors import MethodCall
 from discovery.remote.protocol import Kind
 
 __all__ = ["HANDSHAKE_TIMEOUT_SECONDS", "ConnectionHandler"]
@@ -66,7 +67,8 @@ class ConnectionHandler:
         self._codec = codec
         self._runner = runner
         self._watching = watching
-        self._lent_to_another: threading.Event | None = None  # None unless the current call was made on a loan
+        self._guard: objects.StreamGuard | None = None  # None unless the current call was made on a loan
+        self._call: MethodCall  # the current call, once its method has been found
 
     def run(self, context: ssl.SSLContext | None, key: SharedKey | None = None) -> None:
         """Send the greeting, over TLS if `context` is given, and handle calls until the client disconnects."""
@@ -79,6 +81,7 @@ class ConnectionHandler:
                 self._connection.call_id = object()
                 current_call_id.set(self._connection.call_id)
                 self._handle_call(request)
+                close_broken_connections()
                 self._connection.call_id = None
                 self._connection.in_call = False
                 request = self._connection.receive().body
@@ -122,11 +125,18 @@ class ConnectionHandler:
         if type(request) is not list or tuple(map(type, request)) != _CALL_FIELD_TYPES:
             raise BadMessage("Malformed call. Expected [object ID, method name, args, kwargs]")
         object_id, name, args, kwargs = request
-        self._lent_to_another = self._table.stream_guard(object_id)  # first, because the loan may end at any time
+        self._guard = self._table.stream_guard(object_id)  # first, because the loan may end at any time
         target = self._find(object_id)
-        result = objects.method(target, name)(*args, **kwargs)
-        if type(result) in ASYNC_RESULT_TYPES:
-            return self._runner.finish(result)
+        method = objects.method(target, name)
+        served_class = target if isinstance(target, type) else type(target)
+        self._call = MethodCall(served_class, name, self._peer)
+        try:
+            result = method(*args, **kwargs)
+            if type(result) in ASYNC_RESULT_TYPES:
+                return self._runner.finish(result)
+        except BaseException as exc:
+            self._call.log_error(exc)
+            raise
         if name in ("__call__", "new") and isinstance(target, type) and isinstance(result, target):
             self._table.lend(result)
         return result
@@ -198,12 +208,16 @@ class ConnectionHandler:
             stream.cancel()
 
     def _next_batch(self, stream: Stream) -> list[Any] | None:
-        if self._lent_to_another is not None and self._lent_to_another.is_set():
+        if self._guard is not None and self._guard.lent_to:
             raise LoanLost(
-                "This generator's loan has ended, and the service has since been lent to another client. "
+                f"This generator's loan has ended, and the service has since been lent to {self._guard.lent_to}. "
                 "Read it inside its `borrow` block"
             )
-        return stream.next_batch()
+        try:
+            return stream.next_batch()
+        except BaseException as exc:
+            self._call.log_error(exc)
+            raise
 
     def _encode_first(self, batch: list[Any] | None, remainder: list[list[Any]]) -> bytes:
         """Encode as much of `batch` as fits in one message, and push the rest onto `remainder`."""

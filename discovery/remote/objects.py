@@ -4,6 +4,7 @@ import secrets
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial, partialmethod, singledispatchmethod
 from types import MethodType
 from typing import Any, TypeVar
@@ -79,6 +80,17 @@ def _no_such_object(object_id: object) -> NoSuchObject:
     return rejection(object_id, message)
 
 
+@dataclass
+class StreamGuard:
+    """Ends the streams of a borrower's loans, once somebody else has borrowed the object.
+
+    Attributes:
+        lent_to: who that is, such as "another client". Empty until then.
+    """
+
+    lent_to: str = ""
+
+
 class ObjectTable:
     """Thread-safe table of one server's objects, by ID.
 
@@ -98,7 +110,7 @@ class ObjectTable:
         self._lent: dict[str, float] = {}  # ID -> expiry time
         self._expired = OrderedDict[str, str]()  # ID -> class name, oldest first
         self._barred: dict[str, Exception] = {}  # ID -> exception that calls raise
-        self._stream_guards: dict[str, threading.Event] = {}  # by the ID of a loan
+        self._stream_guards: dict[str, StreamGuard] = {}  # by the ID of a loan
         self._next_sweep = 0.0
         self.port = 0
 
@@ -143,13 +155,13 @@ class ObjectTable:
             self._objects[address.object_id] = target
         return address
 
-    def guard_streams(self, object_id: str, lent_to_another: threading.Event) -> None:
-        """Have the streams that calls to this alias return fail once the event is set. They may outlive the alias."""
+    def guard_streams(self, object_id: str, guard: StreamGuard) -> None:
+        """Have the streams that calls to this alias return obey `guard`. They may outlive the alias."""
         with self._lock:
-            self._stream_guards[object_id] = lent_to_another
+            self._stream_guards[object_id] = guard
 
-    def stream_guard(self, object_id: str) -> threading.Event | None:
-        """Return the event that was passed to `guard_streams`, or None unless this is the ID of a running loan."""
+    def stream_guard(self, object_id: str) -> StreamGuard | None:
+        """Return the guard that was passed to `guard_streams`, or None unless this is the ID of a running loan."""
         return self._stream_guards.get(object_id)
 
     def bar(self, object_id: str, error: Exception | None) -> None:

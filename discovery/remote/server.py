@@ -241,9 +241,9 @@ class Server:
             self._table.bar(address.object_id, error)
         return self._table.alias(target)
 
-    def _guard_streams(self, alone: Address, lent_to_another: threading.Event) -> None:
-        """Have the streams from the exclusive address `alone` raise `LoanLost` once the event is set."""
-        self._table.guard_streams(alone.object_id, lent_to_another)
+    def _guard_streams(self, alone: Address, guard: objects.StreamGuard) -> None:
+        """Have the streams from the exclusive address `alone` raise `LoanLost` once `guard.lent_to` is set."""
+        self._table.guard_streams(alone.object_id, guard)
 
     def take_back(self, alone: Address, address: Address | None) -> None:
         """Undo `lend_alone`: revoke the exclusive address `alone`, and accept calls to `address` again."""

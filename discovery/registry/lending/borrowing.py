@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import secrets
 import threading
@@ -12,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
+from weakref import WeakKeyDictionary
 
 from discovery.errors import ConnectionLost, ServiceOnLoan
 from discovery.registry.lending.lender import check_ttl, printable_holder
@@ -49,6 +51,9 @@ class Borrowing:
         self._status_client = status_client
         self._listening_since = 0.0
         self._registry_id = secrets.token_hex(8)
+        # Tasks may share a name, and a new task often gets the `id` of a finished one.
+        self._task_numbers = WeakKeyDictionary[asyncio.Task[object], int]()
+        self._unused_numbers = itertools.count(1)
 
     def start(self) -> None:
         """Record that the registry has started to discover services."""
@@ -56,11 +61,12 @@ class Borrowing:
 
     def caller_id(self) -> str:
         """Identify the calling thread or task. Those that share a registry must still exclude each other."""
-        task_name = ""
+        task_number = 0
         with contextlib.suppress(RuntimeError):  # no event loop is running
-            if task := asyncio.current_task():
-                task_name = task.get_name()
-        return f"{self._registry_id}/{threading.get_native_id()}/{task_name}"
+            task = asyncio.current_task()
+            if task is not None:
+                task_number = self._task_numbers.setdefault(task, next(self._unused_numbers))
+        return f"{self._registry_id}/{threading.get_native_id()}/{task_number}"
 
     def acquire(self, terms: Terms, wakeup: Wakeup) -> Grant:
         """Wait for a loan. See `Registry.borrow`."""

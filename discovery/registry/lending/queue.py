@@ -20,6 +20,7 @@ from discovery.registry.lending import rules
 from discovery.registry.lending.journal import Journal, boot_id
 from discovery.remote.address import Address
 from discovery.remote.deferred import Stream
+from discovery.remote.objects import StreamGuard
 from discovery.remote.server import Server
 from election.clock import uptime
 
@@ -40,7 +41,7 @@ class Device:
         journal: its loan records. An object needs none, because it does not outlive its owner.
         lent_at: when it was last reserved. Of several free devices, a borrower gets the least recently lent.
         last_client: the `Borrower.client` of its latest loan.
-        lent_to_another: set when a different client's loan starts, which ends the generators of `last_client`.
+        guard: ends the generators of `last_client` when a different client's loan starts.
     """
 
     key: str
@@ -55,7 +56,7 @@ class Device:
     paused: bool = False
     holder: Borrower | None = None
     last_client: str = ""
-    lent_to_another: threading.Event = field(default_factory=threading.Event)
+    guard: StreamGuard = field(default_factory=StreamGuard)
 
 
 class Borrower(Stream):
@@ -310,11 +311,11 @@ class LoanQueue:
         A reservation does not end them, because its borrower may take another owner's device instead.
         """
         if not borrower.client or borrower.client != device.last_client:
-            device.lent_to_another.set()
-            device.lent_to_another = threading.Event()
+            device.guard.lent_to = rules.describe_successor(device.last_client, borrower.client)
+            device.guard = StreamGuard()
             device.last_client = borrower.client
         assert borrower.address is not None
-        self._server._guard_streams(borrower.address, device.lent_to_another)
+        self._server._guard_streams(borrower.address, device.guard)
 
     def _check_running(self, borrower: Borrower) -> None:
         if borrower.ended.is_set() or borrower.expires <= uptime():

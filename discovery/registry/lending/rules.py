@@ -48,6 +48,15 @@ def next_borrower(waiting: Iterable[W], device: str, registered_at: float, now: 
     return oldest
 
 
+def describe_successor(client: str, next_client: str) -> str:
+    """Tell a borrower who has had the device since. A client's ID is `REGISTRY/THREAD/TASK/HOLDER`."""
+    registry, *caller = client.split("/")[:3]
+    next_registry, *next_caller = next_client.split("/")[:3]
+    if registry == next_registry and caller != next_caller:
+        return "another thread or task"
+    return "another client"
+
+
 def guaranteed_until(requested_at: float, ttl: float) -> float:
     """Return until when a borrower may rely on a renewal that it sent at `requested_at`.
 
