@@ -2,6 +2,7 @@
 
 import importlib.machinery
 import importlib.util
+import os
 import sys
 from pathlib import Path
 
@@ -25,11 +26,13 @@ def check_name_clash(*names: str) -> None:
         spec = None if name in sys.modules else importlib.util.find_spec(name)
         origin = spec.origin if spec else getattr(sys.modules.get(name), "__file__", None)
         expected = INSTALL_ROOT / name / "__init__.py"
+        # False in a zipped or frozen application, and for a daemon that has switched to a user who cannot read it.
+        is_on_disk = os.path.exists(expected)
         if origin is None:
             problem = f"it is not installed in {INSTALL_ROOT}. Reinstall politics"
         elif Path(origin) != expected:
             problem = f"{origin} shadows it. Rename that file, or start the application from another directory"
-        elif expected.exists() and not (expected.parent / marker).is_dir():  # zipped or frozen apps have neither
+        elif is_on_disk and not (expected.parent / marker).is_dir():
             problem = f"another distribution has overwritten it in {INSTALL_ROOT}. Use an environment without that one"
         else:
             continue
