@@ -140,7 +140,7 @@ class LoginSource:
         self._has_logged_in = False
         self._logged_problem = ""
         self._slowest_call_seconds = 0.0
-        self._seconds_spent = 0.0
+        self._import_seconds = 0.0
         self._import_started_at: float | None = None
 
     def connect(self, open_with: Callable[[ProvidedLogin], C], server: str = "") -> C:
@@ -182,15 +182,16 @@ class LoginSource:
         """Wait for the provider, so that the next connection does not use an old login. Raises StoreUnavailable."""
         self._wait_for(self._call(reuse_seconds=0.0))
 
-    def seconds_spent(self) -> float:
-        """Return how long the provider's import and calls have taken in total, including one that is running."""
-        started_at = self._import_started_at
+    def delay_seconds(self) -> float:
+        """Return the time taken by the provider's import and its slowest call, even if either is still running."""
+        import_started_at = self._import_started_at
+        if import_started_at is not None:
+            return uptime() - import_started_at
+        call_seconds = self._slowest_call_seconds
         call = self._calls.get().latest
         if call and call.ended_at is None:
-            started_at = call.started_at
-        if started_at is None:
-            return self._seconds_spent
-        return self._seconds_spent + uptime() - started_at
+            call_seconds = max(call_seconds, uptime() - call.started_at)
+        return self._import_seconds + call_seconds
 
     def _latest_login(self) -> ProvidedLogin:
         return _last_logins[self.name]
@@ -249,7 +250,7 @@ class LoginSource:
             problem = "is not a function. Define one that returns the password, and name it as module:function"
         finally:
             self._import_started_at = None
-            self._seconds_spent = max(self._seconds_spent, uptime() - started_at)  # threads share one import
+            self._import_seconds = max(self._import_seconds, uptime() - started_at)  # threads share one import
         raise self._error(problem, permanent=True)
 
     def _run(self, call: _Call) -> None:
@@ -268,9 +269,7 @@ class LoginSource:
                 call.permanent = True
             elif call is self._calls.get().latest:  # an abandoned call's login is old
                 _last_logins[self.name] = login
-        seconds = uptime() - call.started_at
-        self._slowest_call_seconds = max(self._slowest_call_seconds, seconds)
-        self._seconds_spent += seconds
+        self._slowest_call_seconds = max(self._slowest_call_seconds, uptime() - call.started_at)
         call.end()
 
     def _ask_provider(self) -> object:

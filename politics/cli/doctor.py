@@ -19,6 +19,7 @@ from discovery.registry.offer import ANNOUNCEMENT_KIND
 from discovery.registry.protection import Protection
 from election import LeasePolicy, Register
 from election.stores import address_of, store_kind
+from election.stores.failed_logins import final_refusals
 from politics.cli.common import ServersOption, StoreOption, err, open_store, out, styled, wrapped
 from politics.cli.durations import DURATION, duration
 from politics.cli.readonly import is_missing, without_creating
@@ -64,6 +65,7 @@ def doctor(
     spinner = err.status("checking the store, the network and the workers")
     with (
         spinner,
+        final_refusals(),
         open_store(store, servers) as register,
         _discover_services(register) as services,
         _count_other_hosts() as other_hosts,

@@ -91,6 +91,11 @@ class GroupPoller:
         """Adds run histories to the rows. Only screens need them."""
 
     @property
+    def register(self) -> Register:
+        """The store."""
+        return self._register
+
+    @property
     def now(self) -> float:
         """The Unix time of the last poll."""
         return self._snapshot.now
