@@ -44,7 +44,7 @@ groups:
         annotations:
           summary: >-
             {{ $labels.group }}: the workers use {{ $value }} stores (split brain).
-            Run `politics doctor` on each host, and restart them with the same store URL.
+            Run `politics doctor` on each host, and point them all at one server.
       - alert: PoliticsWorkFails
         # The window bridges the restarts of a worker that exits after each failure.
         expr: |

@@ -73,7 +73,7 @@ tests:
             exp_annotations:
               summary: >-
                 report: the workers use 2 stores (split brain).
-                Run `politics doctor` on each host, and restart them with the same store URL.
+                Run `politics doctor` on each host, and point them all at one server.
 
   - name: the mailer fails, and its only worker keeps restarting; the report has failed once
     interval: 1m
