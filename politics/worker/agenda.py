@@ -344,8 +344,9 @@ def tick_ms() -> int:
     """
     wall = wall_ms()
     second = wall // 1000
-    coarse_second = calendar.timegm(time.gmtime())
-    if coarse_second == second - 1:
+    coarse = time.gmtime()
+    may_lag = coarse.tm_sec == (second - 1) % 60  # much cheaper than `timegm`, and every poll gets here
+    if may_lag and calendar.timegm(coarse) == second - 1:
         return second * 1000 - 1
     return wall
 

@@ -48,6 +48,8 @@ class TickPolicy:
         """Return `tick` with `following`, `due` and `owner` set according to this policy."""
         following = self.following(tick.passed)
         due = None if following is None else self.due(following)
+        if (tick.following, tick.due, tick.owner) == (following, due, self.owner):  # at every idle poll
+            return tick
         return replace(tick, following=following, due=due, owner=self.owner)
 
 
