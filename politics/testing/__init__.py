@@ -7,7 +7,7 @@ docs/testing.md.
 Workers run their real code on real threads, but only while the test advances the clock.
 """
 
-# Start reading at `rehearsal`, then `turns`, which schedules the threads.
+# Start reading at `rehearsal`, then `turns`, which schedules the threads. `idle` is behind `fast_forward`.
 
 from politics.testing.fake_term import FakeTerm
 from politics.testing.rehearsal import Rehearsal, TwoWorkers, WorkerStore

@@ -11,6 +11,7 @@ import copy
 import functools
 import random
 import threading
+import weakref
 from collections.abc import Callable
 from typing import Any, TypeVar, overload
 from unittest.mock import patch
@@ -25,6 +26,7 @@ from politics.runtime.supervisor import JobSupervisor
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
 from politics.sharing.life_cycle import SharedLifeCycle
+from politics.testing.idle import IdleTime
 from politics.testing.loops import ClockLoop
 from politics.testing.network import InProcessNetwork
 from politics.testing.turns import TurnLock, TurnThread, WorkerClock
@@ -44,11 +46,14 @@ class WorkerStore(FaultyStore):
         super().__init__(clock, hints=True)
         self._down = False
         self._partitioned = set[int]()
+        self._links = weakref.WeakSet[FaultyRegister]()
 
     def link(self) -> FaultyRegister:
         """Return a new client."""
         link = super().link()
         link.before = self._raise_if_cut
+        link.after = _do_nothing
+        self._links.add(link)
         return link
 
     def cut(self, *workers: Daemon) -> None:
@@ -63,6 +68,20 @@ class WorkerStore(FaultyStore):
     def _raise_if_cut(self, _method: str) -> None:
         if self._down or id(getattr(threading.current_thread(), "owner", None)) in self._partitioned:
             raise StoreUnavailable("The test has cut the connection to the store")
+
+    def _has_faults(self) -> bool:
+        """Return whether the test has cut a connection, or given one a fault or a hook."""
+        if self._down or self._partitioned:
+            return True
+        for link in self._links:
+            has_hook = link.before != self._raise_if_cut or link.after is not _do_nothing
+            if has_hook or link.cut or link._faults:
+                return True
+        return False
+
+
+def _do_nothing(_method: str) -> None:
+    pass
 
 
 class TwoWorkers:
@@ -139,6 +158,7 @@ class Rehearsal:
         self.raise_job_errors = raise_job_errors
         self.clock = WorkerClock()
         self.store = WorkerStore(self.clock)
+        self.clock._new_skipper = self._new_skipper
         self.two_workers = TwoWorkers()
         self._patches = contextlib.ExitStack()
         self._existing_threads: set[threading.Thread] = set()
@@ -182,6 +202,9 @@ class Rehearsal:
             return outcome
 
         return lambda *args, **options: note(call(*args, **options))  # no variable: see `JobSupervisor.call`
+
+    def _new_skipper(self, until: float) -> Callable[[], None]:
+        return IdleTime(self.clock, self.store, self.store._has_faults, until).skip
 
     def _applies(self) -> bool:
         return threading.current_thread() not in self._existing_threads

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import logging
 import math
+import queue
 import threading
 import traceback
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
@@ -30,6 +32,25 @@ MIN_WAIT_SECONDS = 1e-6
 """The shortest fake wait. Without it, a loop that waits for 0 seconds would freeze the clock forever."""
 
 
+class Baton:
+    """A semaphore that starts at zero. `threading.Semaphore` is written in Python, which makes every turn slower."""
+
+    def __init__(self) -> None:
+        self._permits = queue.SimpleQueue[None]()
+
+    def release(self) -> None:
+        """Let one `acquire` return."""
+        self._permits.put(None)
+
+    def acquire(self, timeout: float | None = None) -> bool:
+        """Wait for a `release`, for at most `timeout` real seconds. Return whether there was one."""
+        try:
+            self._permits.get(timeout=timeout)
+        except queue.Empty:
+            return False
+        return True
+
+
 class TurnThread(threading.Thread):
     """A thread that runs only when `clock` gives it a turn. The turn ends when the thread waits on that clock."""
 
@@ -41,8 +62,8 @@ class TurnThread(threading.Thread):
         """The worker that the thread belongs to."""
         self.event, self.until = threading.Event(), clock.now()
         """The event that the thread is waiting for, and the deadline of that wait."""
-        self._turn = threading.Semaphore(0)
-        self._yielded = threading.Semaphore(0)
+        self._turn = Baton()
+        self._yielded = Baton()
         self._exited = threading.Event()
 
     def start(self) -> None:
@@ -126,6 +147,8 @@ class WorkerClock(FakeClock):
         self.closed = False
         self._test_thread, self._started_at = threading.current_thread(), self.now()
         self._paused: dict[int, object] = {}
+        self._new_skipper: Callable[[float], Callable[[], None]] | None = None
+        """Given the end of a `fast_forward`, returns the function that skips its idle time. A `Rehearsal` sets it."""
 
     @property
     def date(self) -> datetime:
@@ -147,6 +170,36 @@ class WorkerClock(FakeClock):
         self.wait(threading.Event(), seconds)
         if threading.current_thread() is self._test_thread:
             self.raise_job_error()
+
+    def fast_forward(self, duration: Duration) -> None:
+        """Like `advance`, but skip the idle time between scheduled runs, so that a month takes seconds.
+
+        Each tick runs at its time, with the same terms, retries and failovers, and held leases stay valid. The
+        difference is that skipped time has no polls, no renewals and no `renewed` events.
+
+        It simply advances while a job is running, a worker is paused or cut off, or a link to the store has a hook or
+        a fault. So it does for a worker that has no schedule, or its own `eligible`.
+
+        Args:
+            duration: seconds, a `timedelta`, or text such as "31d".
+
+        Raises:
+            BaseException: a job has raised it, and the rehearsal has `raise_job_errors`.
+        """
+        seconds = total_seconds(duration, "duration")
+        if self._new_skipper is None or threading.current_thread() is not self._test_thread:
+            self.advance(seconds)
+            return
+        until = self.now() + max(MIN_WAIT_SECONDS, seconds)
+        skip_idle_time = self._new_skipper(until)
+        while thread := self._advance_to_next_thread(until):
+            thread.take_turn()
+            skip_idle_time()
+        self.raise_job_error()
+
+    def _jump(self, seconds: float) -> None:
+        """Move the clock without giving any thread a turn."""
+        super().advance(seconds)
 
     def raise_job_error(self) -> None:
         """Raise `job_error` once, if there is one."""

@@ -1,6 +1,7 @@
 """`TokenLifeCycle`: plans the first iteration, runs those that are due while it leads, and releases the lease."""
 
 import logging
+import math
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
@@ -18,8 +19,9 @@ from politics.runtime.error_text import safe_repr
 from politics.runtime.outcome import classify, classify_before_job
 from politics.runtime.single_lease import LeaseLifeCycle
 from politics.runtime.user_code import user_code
-from politics.worker.agenda import Agenda, Assignment
+from politics.worker.agenda import Agenda, Assignment, tick_ms
 from politics.worker.attempts import Retry, read_on_error
+from politics.worker.cron.agenda import TickAgenda
 from politics.worker.executor import Work, WorkExecutor
 from politics.worker.history.recorder import RunRecorder
 from politics.worker.history.writer import HistoryWriter
@@ -257,6 +259,25 @@ class TokenLifeCycle(LeaseLifeCycle):
         if self.announcer:
             self.announcer.leave()
         super()._end()
+
+    def idle_seconds(self) -> float:
+        """Return for how long it will only poll and renew, unless the store changes. The fake clock skips that time."""
+        is_busy = self._supervisor.running or self._stop.is_set()
+        if is_busy or not isinstance(self._agenda, TickAgenda) or not self._has_leader():
+            return 0.0
+        due = self._agenda.due()
+        if due is None:
+            return math.inf
+        return (due - tick_ms()) / 1000
+
+    def _has_leader(self) -> bool:
+        """Return whether this worker leads, or has recently seen the leader renew."""
+        if self.lead:
+            return self.lead.valid
+        assert self._candidate
+        view = self._candidate.view
+        is_held = view.record is not None and view.record.state is State.HELD
+        return is_held and self._clock.now() < view.free_at(self._worker.policy)
 
     # Making way for other workers.
 

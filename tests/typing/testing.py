@@ -24,6 +24,7 @@ def test_the_report(two_workers: TwoWorkers, fake_store: WorkerStore, fake_clock
     assert_type(two_workers(lambda: Report(sticky=True)), tuple[Report, Report])
     assert_type(two_workers(jobs), tuple[Scheduler, Scheduler])
     fake_clock.advance_to(datetime(2030, 1, 1, 3, tzinfo=UTC))
+    fake_clock.fast_forward("31d")
     assert_type(fake_clock.date, datetime)
     fake_store.cut(first, second)
     fake_store.restart()
