@@ -1,7 +1,8 @@
 """Several scheduled jobs shared by several hosts. Each tick of each job runs on one host.
 
-    python examples/shop_jobs.py --store memcached://cache.example.com         # on every host
-    politics run examples/shop_jobs.py:jobs --servers cache.example.com:11211  # the same, under systemd
+    export POLITICS_STORE=memcached://cache.example.com
+    python examples/shop_jobs.py             # on every host
+    politics run examples/shop_jobs.py:jobs  # the same, under systemd
 
 Start it twice without arguments to watch two processes share the jobs. If you kill one during `drain`, the other reruns
 that tick within one lease, with `term.takeover` set. For the first minute of a new store, the history is unknown, so
