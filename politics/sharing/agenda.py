@@ -62,15 +62,17 @@ class ItemMetadata:
         self._inner = inner
         self._address = address
         self._size = size
-        self.start, self.lost = progress, lost
-        """The progress when this leader started the round, and whether the latest assignments may be unknown."""
+        self.start = progress
+        """The progress when this leader started the round."""
+        self.lost = lost
+        """Whether the latest assignments may be unknown."""
         self.must_wait = must_wait
         """Whether consumers may still hold items of an earlier round. The leader clears it after a session timeout."""
         self.progress: Callable[[], list[Any]] = progress.encode
         """Returns the current encoded progress. Replaced once the coordinator exists."""
         self.has_failed = has_failed
         """Whether an item failed permanently under an earlier leader."""
-        self.error: Callable[[], str] = str
+        self.error: Callable[[], str] = lambda: ""
         """Returns why an item has failed permanently under this leader, if one has. Replaced like `progress`."""
         self.retries: Callable[[], Failures] = Failures
         """Returns the failures of an item that is being retried, and so holds up the round. Replaced likewise."""
@@ -93,7 +95,7 @@ class ItemMetadata:
         if retries.count > note.get(FAILURES, 0):
             note |= retries.note()
         if len(str(note)) > MAX_METADATA_CHARS:
-            note[PROGRESS_KEY] = progress[:3]
+            note[PROGRESS_KEY] = progress[:3]  # without the free items
         for keys in OMITTED_FOR_SPACE:
             if len(str(note)) <= MAX_METADATA_CHARS:
                 break
@@ -138,7 +140,7 @@ class ItemAgenda:
         self._address = address
         self._remembers = remembers
         self._on_leader = on_leader
-        self._known: tuple[int, Progress] | None = None
+        self._known: tuple[int, Progress] | None = None  # the round number and progress that were last read
         self._record_is_current = False
         self._open_round: int | None = None  # the round that the last leader was running
         self._must_wait = False  # whether a round before that has ended unfinished
@@ -162,15 +164,14 @@ class ItemAgenda:
         items = record.note.get(ITEM_COUNT_KEY)
         if items not in (None, self._size):
             self._known = None
-        elif progress := decode_progress(record.note.get(PROGRESS_KEY)):
-            self._known = _round_number(record), progress
-            self._has_failed = FAILED_KEY in record.note
+        else:
+            progress = decode_progress(record.note.get(PROGRESS_KEY))
+            if progress:
+                self._known = _round_number(record), progress
+                self._has_failed = FAILED_KEY in record.note
         if record.state is State.HELD:
-            self._on_leader(
-                CoordinatorInfo(
-                    decode_address(record.note, COORDINATOR_KEY), record.fence, _round_number(record), items
-                )
-            )
+            address = decode_address(record.note, COORDINATOR_KEY)
+            self._on_leader(CoordinatorInfo(address, record.fence, _round_number(record), items))
 
     def take(self, view: View) -> Assignment:
         """Return the round to start with.
@@ -179,7 +180,9 @@ class ItemAgenda:
             StoreUnavailable: the store had to be queried and is unreachable.
         """
         inner = self._inner.take(view)
-        lost = not self._record_is_current and inner.run and (inner.takeover or not self._remembers())
+        lost = False
+        if inner.run and not self._record_is_current:
+            lost = inner.takeover or not self._remembers()
         return self._with_items(inner, lost=lost)
 
     def next(self, orders: Mapping[str, Any]) -> Assignment:
@@ -222,19 +225,23 @@ class ItemAgenda:
 
     def _close_round(self, ended: Assignment) -> Assignment:
         progress = decode_progress(self.note.progress()) if self.note else None
-        self._open_round, self._must_wait = None, progress is None or progress.mark < self._size
+        self._open_round = None
+        self._must_wait = progress is None or progress.mark < self._size
         return self._with_items(ended, lost=False)
 
     def _with_items(self, inner: Assignment, *, lost: bool) -> Assignment:
         """Attach item metadata to a round. `lost` means that the latest assignments may be unknown."""
-        gives_up_round = self._open_round is not None and not (inner.run and inner.number == self._open_round)
+        resumes_open_round = inner.run and inner.number == self._open_round
+        gives_up_round = self._open_round is not None and not resumes_open_round
         must_wait = self._must_wait or gives_up_round
         if not inner.run:
-            return replace(inner, state=inner, note=_with_wait(inner.note) if must_wait else inner.note)
-        known = self._known[1] if self._known and self._known[0] == inner.number else None
+            skipped_note = _with_wait(inner.note) if must_wait else inner.note
+            return replace(inner, state=inner, note=skipped_note)
+        known = self._known_progress(inner.number)
         start = known or Progress()
-        lost |= inner.takeover and known is None
-        if lost:
+        if inner.takeover and known is None:
+            lost = True
+        if lost:  # every item that is not known to be done is in doubt
             start = replace(start, assigned=max(self._size, start.assigned), free=())
         elif not inner.takeover:
             start = Progress()
@@ -243,6 +250,13 @@ class ItemAgenda:
             inner.note, self._address, start, self._size, lost=lost, must_wait=must_wait, has_failed=has_failed
         )
         return replace(inner, state=inner, note=note)
+
+    def _known_progress(self, round_number: int) -> Progress | None:
+        """Return the progress that was last read, if it belongs to this round."""
+        if self._known is None:
+            return None
+        known_round, progress = self._known
+        return progress if known_round == round_number else None
 
 
 def _with_wait(note: Note) -> Note:

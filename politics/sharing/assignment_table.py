@@ -28,7 +28,9 @@ BATCH_TARGET_SECONDS = 0.05
 
 def next_batch_size(done: int, seconds: float, max_batch: int) -> int:
     """Return the size of the next batch, given that the last `done` items took `seconds`."""
-    return max(1, min(max_batch, 2 * done, int(done * BATCH_TARGET_SECONDS / max(seconds, 1e-6))))
+    fitting_target = int(done * BATCH_TARGET_SECONDS / max(seconds, 1e-6))  # `seconds` may be 0
+    size = min(fitting_target, 2 * done, max_batch)
+    return max(1, size)
 
 
 def first_fence(leader: int) -> int:
@@ -69,7 +71,13 @@ class ReturnedItem(NamedTuple):
 
 
 class Availability(NamedTuple):
-    """When a free item can be assigned: at `failed_after` to the consumer it `failed` on, at `after` to the others."""
+    """When a free item can be assigned.
+
+    Attributes:
+        after: the earliest time, for every consumer except `failed`.
+        failed: the ID of the consumer on which the item last failed, if any.
+        failed_after: the earliest time for that consumer.
+    """
 
     after: float
     failed: str = ""
@@ -160,7 +168,8 @@ class AssignmentTable:
 
     def longest_streak(self) -> tuple[int, str]:
         """Return the most failures of an item that is still being retried, and its last error."""
-        return max(((self._failures[number], error) for number, error in self._last_errors.items()), default=(0, ""))
+        streaks = [(self._failures[number], error) for number, error in self._last_errors.items()]
+        return max(streaks, default=(0, ""))
 
     @property
     def out_of_fences(self) -> bool:
@@ -170,7 +179,8 @@ class AssignmentTable:
     def progress(self, own: str = "") -> Progress:
         """Return the progress to record. Items of the leader's `own` consumer expire with the lease, so are free."""
         session = self.sessions.get(own)
-        return Progress(self._mark, self._assigned, self._done, (*(session.fences if session else ()), *self._free))
+        own_items = session.fences if session else ()
+        return Progress(self._mark, self._assigned, self._done, free=(*own_items, *self._free))
 
     def join(
         self,
@@ -201,9 +211,12 @@ class AssignmentTable:
         previous = self.sessions.get(consumer)
         if previous and previous.number > session_number:
             raise LookupError("This consumer has a newer session")
-        session = self.sessions[consumer] = Session(worker, math.inf if own else now + self._timeout, session_number)
+        until = math.inf if own else now + self._timeout
+        session = Session(worker, until, session_number)
+        self.sessions[consumer] = session
         for number, fence in claims.items():
-            if number in self._in_doubt or (previous and previous.fences.get(number) == fence):
+            held_before = previous is not None and previous.fences.get(number) == fence
+            if held_before or number in self._in_doubt:
                 self._in_doubt.pop(number, None)
                 session.fences[number] = fence
         if previous:
@@ -221,13 +234,16 @@ class AssignmentTable:
 
     def leave(self, consumer: str, now: float, reason: str = "has ended") -> None:
         """End a session immediately and reassign its items. The consumer must have stopped working."""
-        if session := self.sessions.pop(consumer, None):
-            for number in session.fences:
-                self._crash_counts[number] += 1
-                if (crashes := self._crash_counts[number]) < self._max_crashes:
-                    self._return_item(number, f"{session.worker} {reason}", Availability(now))
-                else:
-                    self._give_up(number, f"its process crashed {crashes} times")
+        session = self.sessions.pop(consumer, None)
+        if session is None:
+            return
+        for number in session.fences:
+            self._crash_counts[number] += 1
+            crashes = self._crash_counts[number]
+            if crashes < self._max_crashes:
+                self._return_item(number, f"{session.worker} {reason}", Availability(now))
+            else:
+                self._give_up(number, f"its process crashed {crashes} times")
 
     def end(self, consumer: str, number: int, fence: int, outcome: ItemOutcome, now: float, error: str = "") -> None:
         """Record the outcome of an item. Idempotent. An item that is DONE with an `error` has failed permanently.
@@ -248,12 +264,15 @@ class AssignmentTable:
                 self.returns.append(ReturnedItem(number, "", reassign=True))
             elif outcome is ItemOutcome.INTERRUPTED:
                 self._return_item(number, f"its work was interrupted on {session.worker}", Availability(now))
-        counts = held or number in self._free or number in self._in_doubt
-        if outcome is ItemOutcome.DONE and error and counts:
+        if outcome is not ItemOutcome.DONE:
+            return
+        counts_now = held or number in self._free
+        counts_later = number in self._in_doubt
+        if error and (counts_now or counts_later):
             self.error = self.error or _describe(number, error)
-        if outcome is ItemOutcome.DONE and (held or number in self._free):
+        if counts_now:
             self._finish(number)
-        elif outcome is ItemOutcome.DONE and number in self._in_doubt:
+        elif counts_later:
             self._in_doubt[number] = True
 
     def fail(self, number: int, reason: str, now: float, consumer: str = "") -> None:
@@ -261,8 +280,10 @@ class AssignmentTable:
 
         Retries are unlimited: the next round starts only when all items are done.
         """
-        failures = self._failures[number] = self._failures.get(number, 0) + 1
-        pause = min(MAX_RETRY_SECONDS, FIRST_RETRY_SECONDS * 2 ** min(failures - 1, 30))
+        failures = self._failures.get(number, 0) + 1
+        self._failures[number] = failures
+        doublings = min(failures - 1, 30)  # so that the power cannot overflow
+        pause = min(MAX_RETRY_SECONDS, FIRST_RETRY_SECONDS * 2**doublings)
         self._return_item(number, reason, Availability(now + pause, consumer, now + 2 * pause))
 
     def assign(self, consumer: str, wanted: int, now: float) -> list[ItemAssignment]:
@@ -300,7 +321,8 @@ class AssignmentTable:
 
     def expire(self, now: float) -> None:
         """Expire the sessions that were not renewed in time, and release unclaimed items once their wait is over."""
-        for consumer in [consumer for consumer, session in self.sessions.items() if session.until <= now]:
+        silent = [consumer for consumer, session in self.sessions.items() if session.until <= now]
+        for consumer in silent:
             self.leave(consumer, now, "has been silent")
         if self._in_doubt and self._claim_deadline <= now:
             self._end_doubt(sorted(self._in_doubt), now)
@@ -308,7 +330,8 @@ class AssignmentTable:
     def _end_doubt(self, numbers: Iterable[int], now: float) -> None:
         """Reassign unclaimed items, except those reported as done."""
         for number in numbers:
-            if self._in_doubt.pop(number):
+            is_reported_done = self._in_doubt.pop(number)
+            if is_reported_done:
                 self._finish(number)
             else:
                 self._return_item(
@@ -319,7 +342,8 @@ class AssignmentTable:
         """Return the next time at which an item may become assignable."""
         times = [session.until for session in self.sessions.values()]
         times += [at for free in self._free.values() for at in (free.after, free.failed_after) if at > now]
-        times += [self._claim_deadline] if self._in_doubt else []
+        if self._in_doubt:
+            times.append(self._claim_deadline)
         return min(times, default=math.inf)
 
     def _return_item(self, number: int, reason: str, free: Availability) -> None:
@@ -338,8 +362,11 @@ class AssignmentTable:
         self._last_errors.pop(number, None)
         self._free.pop(number, None)
         self._done |= 1 << (number - self._mark)
-        passed = (~self._done & (self._done + 1)).bit_length() - 1
-        self._mark, self._done = self._mark + passed, self._done >> passed
+        # Move the mark up to the first unfinished item, which is the bitmap's lowest zero.
+        lowest_zero_bit = ~self._done & (self._done + 1)
+        passed = lowest_zero_bit.bit_length() - 1
+        self._mark += passed
+        self._done >>= passed
 
 
 def _describe(number: int, error: str) -> str:

@@ -20,6 +20,8 @@ from politics.sharing.coordinator import Coordinator, Endpoint, FinishedItems, s
 from politics.sharing.item_term import Proof, SessionLease, session_validity_seconds
 from politics.sharing.progress import decode_progress
 
+_MIN_RENEWAL_TIMEOUT_SECONDS = 0.05
+
 
 @contextlib.contextmanager
 def coordinator_request() -> Iterator[None]:
@@ -55,11 +57,8 @@ def query_coordinator(note: Mapping[str, Any], within: float) -> dict[str, Any] 
         with contextlib.suppress(CoordinatorLost), coordinator_request(), Client(connect_timeout=within) as client:
             status = client.call(Address.parse(address), "look", within=within)
             hands = {sanitize_worker_name(name): [*map(int, items)] for name, items in status["hands"].items()}
-            return {
-                "items": None if status["items"] is None else int(status["items"]),
-                "done": int(status["done"]),
-                "hands": hands,
-            }
+            total = None if status["items"] is None else int(status["items"])
+            return {"items": total, "done": int(status["done"]), "hands": hands}
     return {"items": None, "done": progress.count(), "hands": {}}
 
 
@@ -114,16 +113,18 @@ class RemoteConnection:
         with coordinator_request():
             arguments = [consumer, worker_name(), round_number, [*map(list, claims.items())], session_number]
             self._stream = self._client.stream(self._address, "join", arguments, within=self._timeout)
-            fence, current, held = self._stream.next_batch(self._timeout)
+            fence, current_round, held = self._stream.next_batch(self._timeout)
             self._session_proof.extend(requested_at)
-            return int(fence), int(current), [*map(int, held)]
+            return int(fence), int(current_round), [*map(int, held)]
 
     def renew(self) -> None:
         """See `Connection.renew`."""
         requested_at = self._clock.now()
         with coordinator_request():
             assert self._stream
-            if self._stream.next_batch(max(0.05, min(self._timeout, self.proof.remaining()))) is None:
+            timeout = min(self._timeout, self.proof.remaining())
+            batch = self._stream.next_batch(max(_MIN_RENEWAL_TIMEOUT_SECONDS, timeout))
+            if batch is None:
                 raise CoordinatorRefused("The coordinator closed the session")
             self._session_proof.extend(requested_at)
 

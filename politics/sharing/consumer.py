@@ -48,7 +48,7 @@ class CoordinatorInfo(NamedTuple):
     items: object = None
 
     def is_later(self, other: CoordinatorInfo) -> bool:
-        """Return whether this is more recent than `other`."""
+        """Return whether this is more recent than `other`. Within a round, the version without an address is last."""
         return (self.fence, self.round, not self.address) > (other.fence, other.round, not other.address)
 
 
@@ -145,7 +145,8 @@ class Consumer:
         self._clock = clock
         self._rng = rng
         self._lock = threading.Lock()  # never held while blocking
-        self._wakeup, self._ready = threading.Event(), threading.Event()  # wake `keep_session` and `take`
+        self._wakeup = threading.Event()  # wakes `keep_session`
+        self._ready = threading.Event()  # wakes `take`
         self._info = CoordinatorInfo("", 0, -1)
         self._connection: Connection | None = None
         self._previous: Connection | None = None  # kept open until replaced, because closing it ends the session
@@ -172,11 +173,12 @@ class Consumer:
         """
         with self._lock:
             if not info.is_later(self._info):
-                known = self._info.address
-                if info.fence == self._info.fence and known and info.address not in ("", known):
+                known_address = self._info.address
+                has_moved = known_address != "" and info.address not in ("", known_address)
+                if has_moved and info.fence == self._info.fence:
                     self._info = self._info._replace(address=info.address)
                     self._retry_at = 0.0
-                    self._connection, self._previous = None, self._connection or self._previous
+                    self._retire_connection()
                     self._wakeup.set()
                 return
             self._info = info
@@ -189,9 +191,15 @@ class Consumer:
                 connection.close()
         self._wakeup.set()
 
+    def _retire_connection(self) -> None:
+        """Stop using the current connection, but keep it open as `_previous`. The caller holds the lock."""
+        latest = self._connection or self._previous
+        self._connection = None
+        self._previous = latest
+
     def take(self) -> ItemTerm | None:
         """Report finished items and wait for the next one. Return None once this consumer has to stop."""
-        end = math.inf
+        report_deadline = math.inf
         while True:
             if not self._queued:
                 self._ready.clear()
@@ -199,17 +207,18 @@ class Consumer:
             if item:
                 return item
             if self._stop_reason:
-                end = min(end, self._clock.now() + FINAL_REPORT_SECONDS)
-                if not finished or self._closed or self._clock.now() >= end:
+                report_deadline = min(report_deadline, self._clock.now() + FINAL_REPORT_SECONDS)
+                if not finished or self._closed or self._clock.now() >= report_deadline:
                     return None
             if connection is None:
-                self._clock.wait(self._ready, end - self._clock.now())
+                self._clock.wait(self._ready, report_deadline - self._clock.now())
                 continue
             wanted = next_batch_size(len(finished), self._clock.now() - self._batch_started_at, self._max_batch)
+            reports = [item.report for item in finished]
+            if self._stop_reason:
+                wanted = 0
             try:
-                assignments = connection.exchange(
-                    [item.report for item in finished], 0 if self._stop_reason else wanted
-                )
+                assignments = connection.exchange(reports, wanted)
             except CoordinatorLost as exc:
                 self._on_connection_lost(connection, exc)
                 continue
@@ -218,11 +227,9 @@ class Consumer:
     def _next_local_item(self) -> tuple[ItemTerm | None, Connection | None, list[ItemTerm]]:
         """Return the next local item, or else the connection and the finished items to report."""
         with self._lock:
-            late = (
-                len(self._queued) < self._batch_size
-                and self._clock.now() - self._batch_started_at > 2 * BATCH_TARGET_SECONDS
-            )
-            if self._stop_reason or late:  # a slow batch is cut short and reported now
+            is_batch_started = len(self._queued) < self._batch_size
+            is_slow = is_batch_started and self._clock.now() - self._batch_started_at > 2 * BATCH_TARGET_SECONDS
+            if self._stop_reason or is_slow:  # a slow batch is cut short and reported now
                 self._release_unstarted()
             while self._queued:
                 item = self._queued.popleft()
@@ -231,7 +238,8 @@ class Consumer:
                 item.outcome = ItemOutcome.UNTOUCHED  # expired here, but the coordinator may not know yet
             finished = [item for item in self._items.values() if item.outcome]
             if self._connection:  # drop results of earlier rounds, where the numbers meant different work
-                for item in [item for item in finished if item.round != self._round]:
+                outdated = [item for item in finished if item.round != self._round]
+                for item in outdated:
                     finished.remove(item)
                     del self._items[item.assignment.number]
             return None, self._connection, finished
@@ -249,9 +257,11 @@ class Consumer:
                 self._info = self._info._replace(address="")
                 self._connection = None
             for assignment in assignments or ():
-                item = self._items[assignment.number] = ItemTerm(assignment, self._round, connection.proof, self._clock)
+                item = ItemTerm(assignment, self._round, connection.proof, self._clock)
+                self._items[assignment.number] = item
                 self._queued.append(item)
-            self._batch_size, self._batch_started_at = len(self._queued), self._clock.now()
+            self._batch_size = len(self._queued)
+            self._batch_started_at = self._clock.now()
         if assignments is None:
             connection.close()
             if self._once:
@@ -293,26 +303,30 @@ class Consumer:
     def close(self) -> None:
         """Drop all remaining items and end `keep_session`."""
         self._closed = True
-        self.ask_to_stop(reason := "its worker has ended")
+        reason = "its worker has ended"
+        self.ask_to_stop(reason)
         for item in tuple(self._items.values()):
             item.drop(reason)
         self.follow(CLOSED)
 
     def keep_session(self) -> None:
         """Maintain a session with the current coordinator until `close`."""
-        confirmed: Connection | None = None
+        confirmed: Connection | None = None  # the last connection whose session was renewed
         while not self._closed:
             self._wakeup.clear()
             with self._lock:
-                connection, info, now = self._connection, self._info, self._clock.now()
+                connection = self._connection
+                info = self._info
+                now = self._clock.now()
                 next_at = max(now, self._retry_at)
             try:
                 if connection:
                     connection.renew()
-                    if connection is confirmed:
+                    if connection is confirmed:  # the first renewal is only part of joining
                         self._reset_failures()
                     self._return_queued_items(connection)
-                    confirmed, next_at = connection, now + self._policy.renew_every
+                    confirmed = connection
+                    next_at = now + self._policy.renew_every
                 elif not info.address:
                     next_at = math.inf
                 elif now >= next_at:
@@ -333,14 +347,16 @@ class Consumer:
         claims = {item.assignment.number: item.fence for item in held if item.round == self._round}
         self._session_number += 1
         try:
-            fence, current, accepted = connection.join(self.id, self._session_number, self._round, claims)
+            fence, current_round, accepted = connection.join(self.id, self._session_number, self._round, claims)
         except CoordinatorLost:
             connection.close()
             raise
-        joined = info._replace(fence=fence, round=current)
+        joined = info._replace(fence=fence, round=current_round)
+        obsolete: Connection | None
         with self._lock:
-            obsolete: Connection | None = connection
-            if not self._info.is_later(joined):
+            if self._info.is_later(joined):  # `follow` has moved on in the meantime
+                obsolete = connection
+            else:
                 for item in held:
                     if item.assignment.number not in accepted:
                         item.drop("somebody else may have it")
@@ -350,7 +366,7 @@ class Consumer:
                 self._previous = None
                 self._connection = connection
                 self._info = joined
-                self._round = current
+                self._round = current_round
         if obsolete:
             obsolete.close()
         self._ready.set()
@@ -358,13 +374,11 @@ class Consumer:
     def _return_queued_items(self, connection: Connection) -> None:
         """Return the items queued behind a slow one, so that other consumers get them."""
         with self._lock:
-            waiting = (
-                self._release_unstarted()
-                if self._clock.now() - self._batch_started_at > self._policy.renew_every
-                else []
-            )
+            if self._clock.now() - self._batch_started_at <= self._policy.renew_every:
+                return
+            waiting = self._release_unstarted()
         if waiting:
-            connection.exchange([item.report for item in waiting], 0)
+            connection.exchange([item.report for item in waiting], 0)  # report them, and ask for none
             with self._lock:
                 self._forget(waiting)
 
@@ -381,10 +395,10 @@ class Consumer:
         with self._lock:
             if self._connection is not connection:
                 return
-            self._connection, self._previous = None, connection or self._previous
-            now, longest = self._clock.now(), self._policy.renew_every
+            self._retire_connection()
+            now = self._clock.now()
             if self._failures:
-                pause = backoff(self._failures, self._rng(), first=self._policy.poll, longest=longest)
+                pause = backoff(self._failures, self._rng(), first=self._policy.poll, longest=self._policy.renew_every)
                 self._retry_at = now + pause
             self._failures += 1
             if isinstance(error, CoordinatorRefused):  # for example, a short round ended before we joined

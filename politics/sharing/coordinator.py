@@ -46,7 +46,8 @@ def _validate_request(consumer: object, session_number: object, items: object, p
     if type(items) is not list or len(items) > WINDOW_ITEMS:
         raise ValueError(f"Items must be a list of at most {WINDOW_ITEMS} entries")
     for item in items:
-        if type(item) is not list or len(item) != parts or not type(item[0]) is type(item[1]) is int:
+        has_all_parts = type(item) is list and len(item) == parts
+        if not has_all_parts or type(item[0]) is not int or type(item[1]) is not int:
             raise ValueError(f"Each item must be a list of {parts} values that starts with two integers")
 
 
@@ -89,8 +90,10 @@ class Coordinator:
         self._works = works
         self._lock = new_lock()  # guards the table; never held while blocking
         self._recording = new_lock()  # serializes writes of the record
-        self._changes = self._recorded = 0
-        self._draining = self._closed = False  # draining: no new assignments; closed: no responses at all
+        self._changes = 0  # the sequence number of the table's latest change
+        self._recorded = 0  # that of the latest change in the record
+        self._draining = False  # no new assignments
+        self._closed = False  # no responses at all
         self._wakeup = threading.Event()
         self._waiting: dict[threading.Event, None] = {}  # blocked `exchange` calls, oldest first
 
@@ -155,10 +158,9 @@ class Coordinator:
         with self._lock:
             if self._closed or not self.lease_term.valid:
                 raise LookupError("The coordinator has stopped")
-            valid = claims if round_number == self.round else {}
-            held = self._table.join(
-                consumer, worker, valid, self._clock.now(), session_number, own=consumer == self._own
-            )
+            current_claims = claims if round_number == self.round else {}
+            is_own = consumer == self._own
+            held = self._table.join(consumer, worker, current_claims, self._clock.now(), session_number, own=is_own)
             session = self._table.sessions[consumer]
         self._report_returns()
         return session, held
@@ -209,7 +211,7 @@ class Coordinator:
         self._check_session(consumer, session_number)
         self._apply_outcomes(consumer, finished)
         with self._lock:
-            change = self._changes if finished else 0
+            change_to_record = self._changes if finished else 0  # 0 if the response need not wait for a write
         self._report_returns()
         if consumer == self._own:
             self._wakeup.set()  # `run` may be waiting for this consumer to become idle
@@ -217,19 +219,23 @@ class Coordinator:
             wakeup.clear()
             with self._lock:
                 self._check_session(consumer, session_number)
-                stops = self._draining or (consumer == self._own and (self.lease_term.lost.is_set() or not self._works))
-                assignments = self._table.assign(consumer, 0 if stops else wanted, self._clock.now())
-                change = self._count_change() if assignments else change
+                limit = wanted if self._may_assign_to(consumer) else 0
+                assignments = self._table.assign(consumer, limit, self._clock.now())
+                if assignments:
+                    change_to_record = self._count_change()
                 complete = self._table.complete
-                change = self._changes if complete else change  # others' results may not be recorded yet
+                if complete:
+                    change_to_record = self._changes  # others' results may not be recorded yet
                 self._waiting[wakeup] = None
                 closed = self._closed  # read with `complete`: `run` also closes when the last item is done
             try:
-                if change:
-                    self._record(change)
-                    change = 0
-                if assignments or complete or not wanted:
-                    return None if complete else assignments
+                if change_to_record:
+                    self._record(change_to_record)
+                    change_to_record = 0
+                if complete:
+                    return None
+                if assignments or not wanted:
+                    return assignments
                 if closed or cancelled():
                     raise LookupError("The coordinator has stopped")
                 self._clock.wait(wakeup, math.inf)  # `run` wakes all waiters when it ends
@@ -243,6 +249,14 @@ class Coordinator:
             for session in self._table.sessions.values():  # a process may have several consumers
                 hands.setdefault(session.worker, []).extend(session.fences)
             return {"items": self._table.size, "done": self._table.progress().count(), "hands": hands}
+
+    def _may_assign_to(self, consumer: str) -> bool:
+        """Return whether a consumer may get new items. The caller holds the lock."""
+        if self._draining:
+            return False
+        if consumer != self._own:
+            return True
+        return not self.lease_term.lost.is_set() and self._works
 
     def _check_session(self, consumer: str, session_number: int) -> None:
         session = self._table.sessions.get(consumer)
@@ -290,9 +304,11 @@ class Coordinator:
     def _report_returns(self) -> None:
         """Report returned items and wake blocked calls."""
         with self._lock:
-            returns, self._table.returns = self._table.returns, []
+            returns = self._table.returns
+            self._table.returns = []
             complete = self._table.complete
-        if reportable := [item for item in returns if item.reason]:
+        reportable = [item for item in returns if item.reason]
+        if reportable:
             self._on_returned(reportable)
         if returns or complete:
             self.wake()
@@ -325,7 +341,7 @@ class Endpoint:
         Raises:
             LookupError: this process is not the leader.
         """
-        _validate_request(consumer, session_number, claims, 2)
+        _validate_request(consumer, session_number, claims, parts=2)
         return SessionStream(
             self._current(), consumer, sanitize_worker_name(worker), round_number, dict(claims), session_number
         )
@@ -334,9 +350,11 @@ class Endpoint:
         self, consumer: str, finished: FinishedItems, wanted: int, session_number: int = 1
     ) -> list[list[Any]] | None:
         """See `Coordinator.exchange`."""
-        _validate_request(consumer, session_number, finished, 4)
+        _validate_request(consumer, session_number, finished, parts=4)
         assignments = self._current().exchange(consumer, finished, wanted, session_number)
-        return None if assignments is None else [*map(list, assignments)]
+        if assignments is None:
+            return None
+        return list(map(list, assignments))
 
     def look(self) -> dict[str, Any]:
         """See `Coordinator.status`."""
@@ -353,6 +371,8 @@ class SessionStream(Stream):
 
     A broken connection may only be a network failure, with the consumer still working, so the session lasts until it
     expires. It ends early only on a clean close, which the OS also performs for a process that dies.
+
+    `join_arguments` are those of `Coordinator.join`.
     """
 
     def __init__(self, coordinator: Coordinator, *join_arguments: Any) -> None:

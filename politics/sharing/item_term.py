@@ -84,7 +84,9 @@ class ItemTerm:
     @property
     def lost(self) -> LostEvent:
         """Set when the job must stop. Created lazily, because most fast items never need it."""
-        event: LostEvent = vars(self).get("_lost") or vars(self).setdefault("_lost", LostEvent(self))
+        event: LostEvent | None = vars(self).get("_lost")
+        if event is None:  # `setdefault` is atomic, so threads that race here get the same event
+            event = vars(self).setdefault("_lost", LostEvent(self))
         return event
 
     @property
@@ -123,8 +125,10 @@ class ItemTerm:
             LeadershipLost: the item is no longer held, or this worker was asked to stop.
         """
         if self.lost.is_set():
-            forked = "this process is a fork" if self._forked() else ""
-            reason = forked or self._lost_reason or self._stop_reason or "its work has ended"
+            if self._forked():
+                reason = "this process is a fork"
+            else:
+                reason = self._lost_reason or self._stop_reason or "its work has ended"
             raise LeadershipLost(f"{self.name} (fence {self.fence}): {reason}")
 
     def ask_to_stop(self, reason: str) -> None:

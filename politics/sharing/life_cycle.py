@@ -192,7 +192,8 @@ class SharedLifeCycle(TokenLifeCycle):
             coordinator.run()
         finally:
             unsubscribe()
-            self._endpoint.coordinator, self._fence = None, table.fence
+            self._endpoint.coordinator = None
+            self._fence = table.fence
         if not table.complete:
             term.check()
         elif table.error or note.has_failed:
@@ -213,8 +214,9 @@ class SharedLifeCycle(TokenLifeCycle):
             fields = {**term.event_fields, "bucket": buckets[0], "count": len(buckets), "reason": reason}
             event = Event(EventKind.BUCKETS_RETURNED, self.group, term.fence, **fields)
             which = f"bucket {buckets[0]}" if len(buckets) == 1 else f"{len(buckets)} buckets starting at {buckets[0]}"
-            log_arguments = (self.group, which, term.label, "reassigned" if reassign else "abandoned", reason)
-            log.warning("%s: %s of %s %s: %s", *log_arguments, extra=emit_event(self._on_event, event))
+            fate = "reassigned" if reassign else "abandoned"
+            extra = emit_event(self._on_event, event)
+            log.warning("%s: %s of %s %s: %s", self.group, which, term.label, fate, reason, extra=extra)
 
     # Work thread, except for `_connect`, which runs on the session thread.
 
@@ -245,15 +247,19 @@ class SharedLifeCycle(TokenLifeCycle):
         """Report the end of a bucket in the log, and to the leader."""
         retry = self._bucket_worker.on_error == "retry"
         done = is_done(outcome.ending, retry, reruns_left=not term.takeover)  # attempts are not counted per bucket
-        self._bucket_executor.report_end(term, outcome, done=done, plan="" if done else "it will be reassigned")
+        plan = "" if done else "it will be reassigned"
+        self._bucket_executor.report_end(term, outcome, done=done, plan=plan)
         if outcome.ending is Ending.ABANDONED:  # the leader was told at the time
             return RunResult(done)
-        unfinished = ItemOutcome.INTERRUPTED
         if outcome.is_failure:
-            unfinished = ItemOutcome.FAILED
             # Older leaders ignore this, whereas they would reject a new outcome.
             item.result = shorten(outcome.summary, MAX_ERROR_BYTES)
-        self._consumer.end(item, ItemOutcome.DONE if done else unfinished)
+        if done:
+            self._consumer.end(item, ItemOutcome.DONE)
+        elif outcome.is_failure:
+            self._consumer.end(item, ItemOutcome.FAILED)
+        else:
+            self._consumer.end(item, ItemOutcome.INTERRUPTED)
         if outcome.still_running:
             self._consumer.ask_to_stop(outcome.reason)
             self._consumer.take()  # sends the report, which the work thread cannot
@@ -267,16 +273,24 @@ class SharedLifeCycle(TokenLifeCycle):
         """Build the `Term` that the job receives for a bucket."""
         bucket = item.assignment.number
         number = item.round
-        tick = to_datetime(number) if self._bucket_worker.schedule else None
-        slot = {"tick": format_instant(number)} if tick else {"slot": number}
-        label = f"bucket {bucket} of " + (f"tick {slot['tick']}" if tick else f"iteration {number}")
-        fields = {**slot, "bucket": bucket}
-        return Term(
-            item, Assignment(number, label, fields, takeover=item.assignment.takeover, tick=tick, zone=self._zone)
-        )
+        fields: dict[str, Any]
+        if self._bucket_worker.schedule:
+            tick = to_datetime(number)
+            instant = format_instant(number)
+            label = f"bucket {bucket} of tick {instant}"
+            fields = {"tick": instant, "bucket": bucket}
+        else:
+            tick = None
+            label = f"bucket {bucket} of iteration {number}"
+            fields = {"slot": number, "bucket": bucket}
+        assignment = Assignment(number, label, fields, takeover=item.assignment.takeover, tick=tick, zone=self._zone)
+        return Term(item, assignment)
 
     def _connect(self, info: CoordinatorInfo) -> Connection:
-        if info.address.rpartition("/")[2] != self._network.address.rpartition("/")[2]:  # ours may have moved
+        # Compare the IDs at the end of the addresses, because this host's IP may have changed.
+        leader_id = info.address.rpartition("/")[2]
+        own_id = self._network.address.rpartition("/")[2]
+        if leader_id != own_id:
             return self._network.connect(info.address)
         if self._endpoint.coordinator is None:
             raise CoordinatorLost("This process is no longer the leader")

@@ -13,8 +13,12 @@ from typing import Any
 WINDOW_ITEMS = 2048
 """The most items between the low-water mark and the last assignment. This many bits fit into a record."""
 MAX_NUMBER = 2**53 - 1
-MAX_LISTED_FREE, ALL_FREE = 4, -1
-"""The most free items listed in the metadata, and the marker used instead when all unfinished items are free."""
+MAX_LISTED_FREE = 4
+"""The most free items listed in the metadata."""
+ALL_FREE = -1
+"""The marker that replaces a longer list when all unfinished items are free."""
+_MAX_BITMAP_CHARS = 2 * WINDOW_ITEMS // 8
+"""Base 85 needs fewer than two characters for each byte of the bitmap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +44,9 @@ class Progress:
         the unlisted ones.
         """
         bits = self.done.to_bytes((self.done.bit_length() + 7) // 8, "little")
-        all_free = MAX_LISTED_FREE < len(self.free) == self.assigned - self.mark - self.done.bit_count()
-        free = [ALL_FREE] if all_free else self.free[:MAX_LISTED_FREE]
+        unfinished_count = self.assigned - self.count()
+        needs_marker = len(self.free) > MAX_LISTED_FREE and len(self.free) == unfinished_count
+        free = [ALL_FREE] if needs_marker else self.free[:MAX_LISTED_FREE]
         return [self.mark, self.assigned, b85encode(bits).decode(), *free]
 
     def count(self) -> int:
@@ -50,31 +55,36 @@ class Progress:
 
     def since(self, mark: int) -> "Progress":
         """Return the same progress, expressed relative to an earlier mark."""
-        return replace(self, mark=mark, done=(self.done + 1 << self.mark - mark) - 1)
+        gap = self.mark - mark
+        gap_bits = (1 << gap) - 1  # all items between the two marks are done
+        return replace(self, mark=mark, done=(self.done << gap) | gap_bits)
 
     def unfinished(self) -> list[int]:
         """Return the items that were assigned and are not done."""
-        return [self.mark + n for n in range(self.assigned - self.mark) if not self.done >> n & 1]
+        return [self.mark + n for n in range(self.assigned - self.mark) if not (self.done >> n) & 1]
 
 
 def decode_progress(note: object) -> Progress | None:
     """Decode the result of `Progress.encode`. Return None if it is malformed."""
-    if (
-        not isinstance(note, Sequence)
-        or len(note) < 3
-        or type(note[2]) is not str
-        or len(note[2]) > 2 * WINDOW_ITEMS // 8
-    ):
+    if not isinstance(note, Sequence) or len(note) < 3:
         return None
     mark, assigned, text, *free = note
-    if any(type(number) is not int for number in (mark, assigned, *free)) or not 0 <= mark <= assigned <= MAX_NUMBER:
+    if type(text) is not str or len(text) > _MAX_BITMAP_CHARS:
+        return None
+    if any(type(number) is not int for number in (mark, assigned, *free)):
+        return None
+    if not 0 <= mark <= assigned <= MAX_NUMBER:
         return None
     try:
         done = int.from_bytes(b85decode(text), "little")
     except (ValueError, binascii.Error):
         return None
-    if assigned - mark > WINDOW_ITEMS or done >> (assigned - mark):
+    window = assigned - mark
+    if window > WINDOW_ITEMS or done.bit_length() > window:
         return None
     unfinished = Progress(mark, assigned, done).unfinished()
-    free = unfinished if free == [ALL_FREE] else free
-    return Progress(mark, assigned, done, tuple(free)) if set(free) <= set(unfinished) else None
+    if free == [ALL_FREE]:
+        free = unfinished
+    if not set(free).issubset(unfinished):
+        return None
+    return Progress(mark, assigned, done, tuple(free))

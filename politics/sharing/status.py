@@ -11,6 +11,7 @@ def read_items(record: Record, timeout: float) -> ItemStatus:
     """Return the progress. Wait up to `timeout` seconds for the leader's assignments; 0 skips that query."""
     feed = FeedState.of(record)
     is_feed = POSITION_KEY in record.note
+    # `complete` is True after the last item, or the text of the error that stopped the feed.
     if feed.complete is True:
         return ItemStatus(ItemCounts(feed.progress.mark, feed.progress.mark, {}, is_feed, feed.dead_letters))
 
