@@ -41,11 +41,15 @@ from politics.sharing.progress import WINDOW_ITEMS
 
 log = logging.getLogger("politics")
 
-MAX_POSITION_BYTES, MAX_REASON_CHARS = 112, 200
-"""Limits on what the record stores: a source position, and the error that stopped the feed."""
+MAX_POSITION_BYTES = 112
+"""The most space that a source position may take in the record."""
+MAX_REASON_CHARS = 200
+"""How much the record keeps of the error that stopped the feed."""
 MAX_BATCH_BYTES = 4_000_000
-READ_AHEAD_ITEMS, READ_AHEAD_BYTES = WINDOW_ITEMS, 64_000_000
-"""Limits on read-ahead: the number of unassigned items, and the total size of all unfinished items."""
+READ_AHEAD_ITEMS = WINDOW_ITEMS
+"""Reading pauses when this many items are unassigned."""
+READ_AHEAD_BYTES = 64_000_000
+"""Reading also pauses when the unfinished items have this total size."""
 
 
 class FeedCoordinator(Coordinator):
@@ -97,7 +101,14 @@ class FeedCoordinator(Coordinator):
             local_timeout=local_timeout,
         )
         super().__init__(
-            lease_term, table, 0, "", works=True, record=record, clock=clock, on_returned=self._log_returned_items
+            lease_term,
+            table,
+            round_number=0,
+            own="",  # a loop in this process has an ordinary session; see `local_connection`
+            works=True,
+            record=record,
+            clock=clock,
+            on_returned=self._log_returned_items,
         )
         self._table: StreamingTable = table
         self.error: BaseException | None = None
@@ -108,13 +119,16 @@ class FeedCoordinator(Coordinator):
         self._retry_request = state.retry_request
         self._failing = {} if failing is None else failing
         is_new = state.position is None and not state.progress.assigned
-        # The source position before each item, starting at the first unfinished one.
-        self._positions = {mark: source.start if is_new else state.position}
+        start = source.start if is_new else state.position
+        # The source position before each item, starting at `_first`, the first unfinished one.
+        self._positions = {mark: start}
         self._first = mark
         self._newest = state.newest
         self._source_ended = state.source_ended
-        self._buffered_bytes = self._largest_item = 0
-        self._grows_at = clock.now() + timeout if state.lost else 0.0  # see `FeedState.lost`
+        self._buffered_bytes = 0
+        self._largest_item = 0
+        # No item is read into the table before this time; see `FeedState.lost`.
+        self._grows_at = clock.now() + timeout if state.lost else 0.0
         self._room_available = threading.Event()
         self._local_consumers = set[str]()  # consumers in this process
         self._requeued = list[str]()  # failed items that the changed source will yield a second time
@@ -129,12 +143,14 @@ class FeedCoordinator(Coordinator):
             while self._first < progress.mark:
                 del self._positions[self._first]
                 self._first += 1
-            complete: bool | str = self._table.complete
+            complete: bool | str = self._table.complete  # see `FeedState.complete`
             if isinstance(self.error, CannotTravel) and self._table.all_done:
                 complete = str(self.error)[:MAX_REASON_CHARS]
-            sessions = [
-                self._table.sessions[consumer] for consumer in self._local_consumers & self._table.sessions.keys()
-            ]
+            local_items = list[int]()
+            for consumer in self._local_consumers & self._table.sessions.keys():
+                local_items += self._table.sessions[consumer].fences.keys()
+            has_caught_up = self._table.size >= progress.assigned  # with what earlier feeders had read and assigned
+            newest = self._positions[self._table.size] if has_caught_up else self._newest
             return FeedState(
                 progress,
                 self._positions[progress.mark],
@@ -142,13 +158,15 @@ class FeedCoordinator(Coordinator):
                 dead_letters=self._table.dead_letters,
                 retry_request=self._retry_request,
                 source_ended=self._source_ended and not complete,
-                newest=self._positions[self._table.size] if self._table.size >= progress.assigned else self._newest,
-                local_items=tuple(number for session in sessions for number in session.fences),
+                newest=newest,
+                local_items=tuple(local_items),
             )
 
     def status(self) -> dict[str, Any]:
         """See `Coordinator.status`. `items` is None until the source is exhausted."""
-        return {**super().status(), "items": None if self._table.more else self._table.size}
+        status = super().status()
+        status["items"] = None if self._table.more else self._table.size
+        return status
 
     def join(
         self, consumer: str, who: str, round_number: int, claims: Mapping[int, int], session_number: int = 1
@@ -183,13 +201,16 @@ class FeedCoordinator(Coordinator):
     ) -> list[ItemAssignment] | None:
         """See `Coordinator.exchange`. Each assignment carries its serialized item."""
         assignments = self.exchange_local(consumer, finished, wanted, session_number, cancelled)
-        return assignments and [entry._replace(data=pack_buffered(entry.data)) for entry in assignments]
+        if assignments is None:
+            return None
+        return [entry._replace(data=pack_buffered(entry.data)) for entry in assignments]
 
     def exchange_local(
         self, consumer: str, finished: FinishedItems, wanted: int, session_number: int, cancelled: Callable[[], bool]
     ) -> list[ItemAssignment] | None:
         """Like `exchange`, for a loop in this process: items stay in their buffered form (see `to_buffered`)."""
-        wanted = min(wanted, max(1, MAX_BATCH_BYTES // max(1, self._largest_item)))
+        fitting_batch = MAX_BATCH_BYTES // max(1, self._largest_item)
+        wanted = min(wanted, max(1, fitting_batch))
         assignments = super().exchange(consumer, finished, wanted, session_number, cancelled)
         self._room_available.set()
         return assignments
@@ -199,32 +220,36 @@ class FeedCoordinator(Coordinator):
             return self._table.complete or (self.error is not None and self._table.all_done)
 
     def _apply_outcomes(self, consumer: str, finished: FinishedItems) -> None:
+        """Count each failure and reduce each result, then record the outcomes of the items that have not failed."""
         settled = []
-        reducing = None
+        reserved = None  # the item whose failure or result is being processed
         try:
             for entry in finished:
                 number, fence, outcome, result = entry
-                if outcome == ItemOutcome.FAILED or (outcome == ItemOutcome.DONE and result is not None):
-                    with self._lock:
-                        if not self._table.accept(consumer, number, fence):
-                            continue
-                    reducing = number
-                    error = (
-                        (result or "it failed")
-                        if outcome == ItemOutcome.FAILED
-                        else self._reduce_result(number, result or "null")
-                    )
-                    if error:
-                        self._fail(number, consumer, error)
-                    reducing = None
-                    if error:
+                has_failed = outcome == ItemOutcome.FAILED
+                has_result = outcome == ItemOutcome.DONE and result is not None
+                if not has_failed and not has_result:
+                    settled.append(entry)
+                    continue
+                with self._lock:
+                    if not self._table.accept(consumer, number, fence):
                         continue
-                settled.append(entry)
+                reserved = number
+                if has_failed:
+                    error = result or "it failed"  # a failure carries its error in place of a result
+                else:
+                    encoded_result = result or "null"
+                    error = self._reduce_result(number, encoded_result)
+                if error:
+                    self._fail(number, consumer, error)
+                reserved = None
+                if not error:
+                    settled.append(entry)
         except BaseException:
             # Ctrl-C or a SIGTERM handler interrupted a loop in this process, which will resend the result.
-            if reducing is not None:
+            if reserved is not None:
                 with self._lock:
-                    self._table.fail(reducing, "the use of its result was interrupted", self._clock.now())
+                    self._table.fail(reserved, "the use of its result was interrupted", self._clock.now())
             raise
         finally:
             self._record_outcomes(consumer, settled)
@@ -307,12 +332,13 @@ class FeedCoordinator(Coordinator):
 
     def _drop(self, number: int) -> None:
         """Release the payload of a finished item. The caller holds the lock."""
-        if found := self._table.data.pop(number, None):
-            self._buffered_bytes -= found[1]
+        _, size = self._table.data.pop(number, (None, 0))
+        self._buffered_bytes -= size
 
     def _handle_crashes(self) -> None:
         with self._lock:
-            crashes, self._table.crashes = self._table.crashes, []
+            crashes = self._table.crashes
+            self._table.crashes = []
             stranded_items = self._table.stranded_items(self._clock.now())
         for number, who in crashes:
             self._fail(number, "", "its worker has died", who)
@@ -329,19 +355,25 @@ class FeedCoordinator(Coordinator):
         try:
             self._read_requeued()
             for found in self._resume_source():
-                if self._closed or (found and not self._add(*found)):
+                if self._closed:
+                    return
+                if not found:
+                    continue  # the source has nothing new yet
+                is_open = self._add(*found)
+                if not is_open:
                     return
         except SystemExit as exc:
             self.error = CannotTravel(f"The source called sys.exit({exc}) before item {self._table.size}")
         except BaseException as exc:  # noqa: BLE001 - re-raised by the caller of `run`
             self.error = exc
-            message, now = f"The source failed before item {self._table.size}: {describe_error(exc)}", self._clock.now()
+            message = f"The source failed before item {self._table.size}: {describe_error(exc)}"
+            now = self._clock.now()
             since = self._failing.setdefault(message, now)
             if not isinstance(exc, CannotTravel) and is_permanent_error(exc, self._table.size, now - since):
                 self.error = CannotTravel(message)
                 self.error.__cause__ = exc
         with self._lock:
-            self._table.more = self.error is not None
+            self._table.more = self.error is not None  # a source that has failed is not exhausted
         self._wakeup.set()
         self.wake()
 
@@ -381,7 +413,8 @@ class FeedCoordinator(Coordinator):
                     item = self._source.found_again(history.position, history.skip, self._newest)
                     found[history.number] = to_buffered(item)
         with self._lock:
-            if (failed_items := self._table.renumber()) is None:
+            failed_items = self._table.renumber()
+            if failed_items is None:
                 return False
             self._first = self._table.size
             self._newest = None
@@ -407,7 +440,8 @@ class FeedCoordinator(Coordinator):
     def _read_requeued(self) -> None:
         """Read the requeued items, which the feed's progress already counts as done."""
         for history in [*self._table.failed_items.values()]:
-            if history.state is AttemptState.DEAD_LETTERED and self._retry_request not in ("", history.retry_request):
+            is_retry_pending = self._retry_request not in ("", history.retry_request)
+            if history.state is AttemptState.DEAD_LETTERED and is_retry_pending:
                 history = replace(
                     history, state=AttemptState.REQUEUED, attempts=0, consumer="", retry_request=self._retry_request
                 )
@@ -440,22 +474,20 @@ class FeedCoordinator(Coordinator):
         if not _fits_record(position):
             raise ValueError(f"The position after item {number} exceeds {MAX_POSITION_BYTES} bytes: {position!r:.200}")
         while not self._closed:
-            early = self._grows_at - self._clock.now() if self._grows_at else 0.0
+            delay = self._grows_at - self._clock.now() if self._grows_at else 0.0
             with self._lock:
-                if (
-                    early <= 0
-                    and (self._buffered_bytes < READ_AHEAD_BYTES or not self._table.data)
-                    and self._table.grow(READ_AHEAD_ITEMS)
-                ):
+                has_room = self._buffered_bytes < READ_AHEAD_BYTES or not self._table.data
+                if delay <= 0 and has_room and self._table.grow(READ_AHEAD_ITEMS):
                     self._positions[number + 1] = position
                     if not self._table.is_done(number) and number not in self._table.data:
                         self._table.data[number] = data, size
-                        self._buffered_bytes = self._buffered_bytes + size
+                        self._buffered_bytes += size
                         self._largest_item = max(self._largest_item, size)
                     break
                 self._room_available.clear()  # under the lock, so that no wake-up is missed
             if not self._closed:
-                self._clock.wait(self._room_available, early if early > 0 else math.inf)
+                timeout = delay if delay > 0 else math.inf
+                self._clock.wait(self._room_available, timeout)
         if self._waiting:
             self.wake()
         return not self._closed
@@ -464,4 +496,6 @@ class FeedCoordinator(Coordinator):
 def _fits_record(position: Any) -> bool:
     """Return whether a position fits the record. Tries `repr` first: it is faster, and at least half as long."""
     text = repr(position)
-    return (len(text) <= MAX_POSITION_BYTES // 2 and text.isascii()) or len(json.dumps(position)) <= MAX_POSITION_BYTES
+    if len(text) <= MAX_POSITION_BYTES // 2 and text.isascii():
+        return True
+    return len(json.dumps(position)) <= MAX_POSITION_BYTES

@@ -48,7 +48,9 @@ def pack_buffered(buffered: str) -> str:
         return buffered
     if "\\" in buffered:
         return pack(buffered.split("\n"))
-    return '["' + json.dumps(buffered)[1:-1].replace("\\n", '","') + '"]'  # same result, three times faster
+    # Three times faster, with the same result: encode all lines as one JSON string, and cut it at each newline.
+    json_strings = json.dumps(buffered).replace("\\n", '","')
+    return f"[{json_strings}]"
 
 
 def from_buffered(buffered: str) -> Any:

@@ -52,9 +52,14 @@ class FailureStore:
         missing = 0
         while missing < MAX_MISSING_RECORDS:
             record = self._read_record(index)
-            missing = 0 if record else missing + 1
-            if record and (history := decode_attempts(record.note)):
-                found[history.number], self._indexes[history.number] = history, index
+            if record:
+                missing = 0
+                history = decode_attempts(record.note)
+                if history:
+                    found[history.number] = history
+                    self._indexes[history.number] = index
+            else:
+                missing += 1
             index += 1
         return [*found.values()]
 
@@ -68,7 +73,8 @@ class FailureStore:
 
     def clear(self, number: int) -> None:
         """Delete the history of an item that has succeeded."""
-        if (index := self._indexes.get(number)) is not None:
+        index = self._indexes.get(number)
+        if index is not None:
             self._write(index, {})
             del self._indexes[number]
 
@@ -88,6 +94,7 @@ class FailureStore:
             found = register.read(name)
             version = found.version if found else None
             record = cell.record(0, State.VACANT, ttl=0.001, note=note, before=None, over=version)
-            return cell.swap(record, version) is not None, None
+            is_written = cell.swap(record, version) is not None
+            return is_written, None
 
         retry_until_settled(write, None)

@@ -77,8 +77,8 @@ class Feed:
         self._leader_loop = LeaderLoop(name, self._feed, plan=self._plan, **options)
         self._forked: Callable[[], bool] = lambda: True  # there is no local coordinator before the block starts
         self._metadata: _FeedMetadata | None = None
-        self._known = FeedState()
-        self._failing = dict[str, float]()
+        self._known = FeedState()  # the last state that this process saw
+        self._failing = dict[str, float]()  # when each source error first occurred
         self._may_explain_wait = is_progress_visible(progress)
 
     @property
@@ -105,7 +105,10 @@ class Feed:
 
     def reaches(self, address: str) -> bool:
         """Return whether `address` is this process's coordinator. Compares IDs, as the host's IP may have changed."""
-        return not self._forked() and address.rpartition("/")[2] == self._network.address.rpartition("/")[2]
+        if self._forked():
+            return False
+        own_id = self._network.address.rpartition("/")[2]
+        return address.rpartition("/")[2] == own_id
 
     def coordinator(self, within: float) -> FeedCoordinator | None:
         """Wait up to `within` seconds for this process to become the feeder, and return its coordinator or None."""
@@ -126,7 +129,8 @@ class Feed:
             BaseException: whatever else ended the election, such as an unusable store.
         """
         self._leader_loop.thread.join()
-        if failure := self._leader_loop.failure:
+        failure = self._leader_loop.failure
+        if failure:
             raise failure
 
     # Campaign thread.
@@ -134,12 +138,14 @@ class Feed:
     def _plan(self, view: View) -> Note | None:
         """Return the metadata to campaign with, which holds the resume point, or None if all items are done."""
         start = FeedState.of(view.record)
-        gone = view.record is None or view.record.state is State.VACANT
-        if gone and start.progress.count() < self._known.progress.count():
+        may_be_lost = view.record is None or view.record.state is State.VACANT
+        if may_be_lost and start.progress.count() < self._known.progress.count():
             start = self._known.after_loss()
         self._known = start
-        if start.complete is True:
-            if self._metadata is None:
+        is_finished = start.complete is True  # text instead means that the feed stopped with an error
+        if is_finished:
+            was_finished_from_start = self._metadata is None
+            if was_finished_from_start:
                 message = "%s: this feed has already finished (%d items%s); use a new name for new items"
                 dead_letters = f", {start.dead_letters} dead-lettered" if start.dead_letters else ""
                 log.warning(message, self._leader_loop.group, start.progress.mark, dead_letters)
@@ -155,8 +161,9 @@ class Feed:
         now = self._clock.now()
         policy = self._leader_loop.policy
         is_new = view.record is not None and view.record.state is State.VACANT
+        has_missed_renewal = now - view.since > 1.5 * policy.renew_every
         wait = view.free_at(policy) - now
-        if self._may_explain_wait and wait > 1 and (is_new or now - view.since > 1.5 * policy.renew_every):
+        if self._may_explain_wait and wait > 1 and (is_new or has_missed_renewal):
             self._may_explain_wait = False
             message = f"{self.name}: starting in {wait:.0f} s, because another process may still be feeding it"
             print(message, file=sys.stderr)
@@ -194,9 +201,8 @@ class Feed:
             log.critical("%s: %s", lease_term.name, coordinator.error, exc_info=coordinator.error.__cause__)
         elif coordinator.error:
             raise coordinator.error
-        elif (state := coordinator.state()).complete and state.dead_letters:
-            message = "%s: finished with %d of %d items dead-lettered; see `politics feeds list %s`"
-            log.warning(message, lease_term.name, state.dead_letters, state.progress.mark, shlex.quote(lease_term.name))
+        else:
+            _warn_of_dead_letters(lease_term.name, coordinator.state())
 
 
 class _FeedMetadata:
@@ -209,6 +215,12 @@ class _FeedMetadata:
 
     def __call__(self, now: float) -> Mapping[str, Any]:
         return self.state().encode(self._address())
+
+
+def _warn_of_dead_letters(name: str, state: FeedState) -> None:
+    if state.complete and state.dead_letters:
+        message = "%s: finished with %d of %d items dead-lettered; see `politics feeds list %s`"
+        log.warning(message, name, state.dead_letters, state.progress.mark, shlex.quote(name))
 
 
 def _warn_results_discarded(name: str) -> None:
@@ -261,11 +273,10 @@ def feed(
         BadPolicy, BadStoreURL: a setting is invalid.
     """
     check_number(attempts, "attempts", minimum=1, integer=True)
+    reduce = reduce or (lambda _result: _warn_results_discarded(name))
     try:
         with contextlib.suppress(ValueError):  # some C functions have no signature
-            signature(reduce or _warn_results_discarded).bind(None)
+            signature(reduce).bind(None)
     except TypeError as exc:
         raise BadPolicy(f"reduce must be callable as reduce(result): {exc}") from exc
-    return Feed(
-        name, as_source(source), reduce or (lambda _: _warn_results_discarded(name)), progress, attempts, options
-    )
+    return Feed(name, as_source(source), reduce, progress, attempts, options)

@@ -77,7 +77,8 @@ class Items:
         except GeneratorExit:
             # Python closes a generator in the same way after a `break` and after an error in the loop body.
             frame = inspect.currentframe()
-            if error := loop_exit_error(frame and frame.f_back, references_before):
+            error = loop_exit_error(frame.f_back if frame else None, references_before)
+            if error:
                 self._fail(error)
             raise
         finally:
@@ -158,7 +159,7 @@ class ItemWorker:
         if self._forked():
             return  # the items belong to the parent process
         self.consumer.ask_to_stop("the loop has ended")
-        self.consumer.take()
+        self.consumer.take()  # sends the last report
         self.consumer.close()
         self._stop.set()
         self._candidate.nudge()
@@ -199,18 +200,23 @@ class ItemWorker:
         self._first_fence = self._first_fence or fence
         feeder_changed = fence != self._first_fence
         waited_for_fix = waited > FIXED_FEEDER_WAIT_POLLS * self._policy.poll
+        is_feeder_overdue = waited > 1.5 * self._policy.ttl
+        address = ""
+        if record and record.state is State.HELD:
+            address = decode_address(record.note, COORDINATOR_KEY)
         # `complete` is True after the last item, or the text of the error that stopped the feed.
         if state.complete is True:
             self.consumer.close()
         elif state.complete and (feeder_changed or waited_for_fix):
             self.error = CannotTravel(f"{self._name}: {state.complete}")
             self.consumer.close()
-        elif record and record.state is State.HELD and (address := decode_address(record.note, COORDINATOR_KEY)):
+        elif address:
             self.consumer.follow(CoordinatorInfo(address, fence, 0))
             self._warned = True  # a feeder exists, so the advice to start one would be wrong
-        elif waited > 1.5 * self._policy.ttl and not self._warned and not self._feed:
+        elif is_feeder_overdue and not self._warned and not self._feed:
             self._warned = True
-            where = f" in the store {store}" if (store := address_of(self._register)) else ""
+            store = address_of(self._register)
+            where = f" in the store {store}" if store else ""
             log.warning("%s: waiting for a feeder%s; start one with `with feed(%r, …):`", self._name, where, self._name)
 
 
@@ -236,8 +242,9 @@ def items(feed: str | Feed, **options: Unpack[Options]) -> Items:
         CannotTravel: during iteration, if the next item cannot be serialized. Fix and restart the feeder, and the feed
             resumes from that item.
     """
-    local_feed = feed if isinstance(feed, Feed) else None
+    local_feed = None
     if isinstance(feed, Feed):
+        local_feed = feed
         options = {**feed.options, **options}
         feed = feed.name
     check_options(options)

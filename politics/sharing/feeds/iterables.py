@@ -44,7 +44,8 @@ def as_source(source: Any) -> Source:
     if type(source).__name__ == "DataFrame":
         call = "iter_rows(named=True)" if hasattr(source, "iter_rows") else "to_dict('records')"
         raise TypeError(f"A DataFrame iterates over its columns. To feed its rows, use df.{call}")
-    if inspect.isasyncgenfunction(source) or (hasattr(source, "__aiter__") and not isinstance(source, Iterable)):
+    is_only_async_iterable = hasattr(source, "__aiter__") and not isinstance(source, Iterable)
+    if is_only_async_iterable or inspect.isasyncgenfunction(source):
         raise TypeError("An async generator cannot be a source. Use `def` instead of `async def`")
     if isinstance(source, Iterator):
         return IteratorSource(source)
@@ -236,6 +237,7 @@ class CountedSource(Source):
         try:
             return first_item(itertools.islice(filter(None, self.resumed(position, newest)), skip, None))
         except SourceChanged:
+            # A position has only the checksum of the item right after it. None matches no item.
             checksum = None if skip else getattr(position, "next_checksum", None)
             return first_item((item, None) for item in self.items(0) if item_checksum(item) == checksum)
 
@@ -313,6 +315,6 @@ class IteratorSource(CountedSource):
                         self._error = exc
                         raise
                     self._read += 1
+            if number >= first:
+                yield self._last[number - self._read]  # counted from the end, where item `_read - 1` is
             number += 1
-            if number > first:
-                yield self._last[number - self._read - 1]

@@ -55,7 +55,8 @@ def lines(
         ValueError: an argument is invalid, or the file is not text.
     """
     check_number(per_item, "per_item", minimum=1, integer=True, error=ValueError)
-    if Path(path).is_dir() or (not Path(path).exists() and set("*?[") & set(str(path))):
+    has_wildcards = any(char in str(path) for char in "*?[")
+    if Path(path).is_dir() or (not Path(path).exists() and has_wildcards):
         advice = "feed their names: feed(…, sorted(Path(…).glob(…)))"
         raise FileNotFoundError(f"{path} is not a single file. To distribute many files, {advice}")
     with TextFile(Path(path), encoding, errors) as file:
@@ -66,16 +67,20 @@ def lines(
 def _warn_if_multiline_records(file: TextFile) -> None:
     """Warn if a CSV or JSON file has multi-line records, which could be split across items."""
     name = file.file.name
-    if not (extension := re.search(r"\.(csv|json)\b", Path(name).name.lower())):
+    extension = re.search(r"\.(csv|json)\b", Path(name).name.lower())
+    if not extension:
         return
     lines = file.read().split(file.newline)
-    text = "%s: line %d ends inside quotes, so lines() may split its record; use %s"
-    if extension[1] == "csv" and (unbalanced := [n for n, line in enumerate(lines[:-1], 1) if line.count(b'"') % 2]):
-        log.warning(text, name, unbalanced[0], 'feed(…, lambda: csv.reader(open(…, newline="")))')
-    is_complete = len(lines) > 2 and lines[0].rstrip().endswith(b"]")  # JSON Lines with one array per line
-    if extension[1] == "json" and lines[0].lstrip().startswith(b"[") and not is_complete:
-        text = "%s is a single JSON array, which lines() would split; use %s"
-        log.warning(text, name, "feed(…, lambda: json.load(open(…)))")
+    if extension[1] == "csv":
+        unbalanced = [number for number, line in enumerate(lines[:-1], 1) if line.count(b'"') % 2]
+        if unbalanced:
+            text = "%s: line %d ends inside quotes, so lines() may split its record; use %s"
+            log.warning(text, name, unbalanced[0], 'feed(…, lambda: csv.reader(open(…, newline="")))')
+    elif lines[0].lstrip().startswith(b"["):
+        has_one_array_per_line = len(lines) > 2 and lines[0].rstrip().endswith(b"]")
+        if not has_one_array_per_line:
+            text = "%s is a single JSON array, which lines() would split; use %s"
+            log.warning(text, name, "feed(…, lambda: json.load(open(…)))")
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +96,13 @@ class LineSource(Source):
     def begin(self, position: Any) -> SourceItems:
         """See `Source.begin`."""
         for found in self.joined(position):
-            yield found and (from_buffered(found[0]) if isinstance(found[0], JoinedLines) else found[0], found[1])
+            if found is None:
+                yield None
+                continue
+            item, after = found
+            if isinstance(item, JoinedLines):
+                item = from_buffered(item)
+            yield item, after
 
     def joined(self, position: Any) -> SourceItems:
         """See `Source.joined`.
@@ -108,7 +119,9 @@ class LineSource(Source):
                 try:
                     for found in self._items(file, offset, last_checksum):
                         if found:
-                            offset, last_checksum = found[1], found[1].checksum
+                            _, after = found
+                            offset = after
+                            last_checksum = after.checksum
                         yield found
                 except FileChanged:
                     if not self.rescan:
@@ -130,7 +143,8 @@ class LineSource(Source):
         offset = file.offset
         newline = file.newline
         last_line = PartialLine(file.file)
-        item_pattern = re.compile(b"(?:[^%b]*+%b){%d}" % (newline, newline, self.per_item))
+        line_pattern = b"[^%b]*+%b" % (newline, newline)
+        item_pattern = re.compile(b"(?:%b){%d}" % (line_pattern, self.per_item))  # `per_item` complete lines
         rest = b""  # read but not yet yielded
         while True:
             block = file.read()
@@ -145,24 +159,33 @@ class LineSource(Source):
             start = 0
             while found := item_pattern.match(rest, start):
                 item, size = self._item(file, rest[start : found.end() - 1], offset)
-                start = start + size
-                offset = offset + size
-                yield item, CheckedPosition(offset, file.checksum(rest[max(0, start - CHECKSUM_BYTES) : start]))
+                start += size
+                offset += size
+                preceding = rest[max(0, start - CHECKSUM_BYTES) : start]
+                yield item, CheckedPosition(offset, file.checksum(preceding))
             rest = rest[start:]
-            if len(rest) - (start := rest.rfind(newline) + 1) > MAX_ITEM_BYTES:
-                raise self._too_long(offset + start)
+            last_line_start = rest.rfind(newline) + 1
+            if len(rest) - last_line_start > MAX_ITEM_BYTES:
+                raise self._too_long(offset + last_line_start)
         while rest:
             item, size = self._item(file, rest.removesuffix(newline), offset)
-            rest, offset, last_checksum = rest[size:], offset + size, file.checksum(rest[:size])
-            yield item, CheckedPosition(min(offset, file.offset), last_checksum)  # the last line may be unterminated
+            checksum = file.checksum(rest[:size])
+            rest = rest[size:]
+            offset += size
+            yield item, CheckedPosition(min(offset, file.offset), checksum)  # the last line may be unterminated
 
     def _item(self, file: TextFile, raw: bytes, offset: int) -> tuple[JoinedLines | list[str], int]:
-        """Return the leading lines that fit into one item, halving as needed, and their size in bytes."""
+        """Return the leading lines that fit into one item, halving as needed, and their size in bytes.
+
+        The size includes the last newline, which `raw` lacks.
+        """
         while True:
             if 6 * len(raw) + 5 <= MAX_ITEM_BYTES:  # JSON needs at most six characters per byte
                 return _decode_lines(file, raw, first=offset == 0), len(raw) + 1
-            if len(raw) <= MAX_ITEM_BYTES and _fits_item(decoded := _decode_lines(file, raw, first=offset == 0)):
-                return decoded, len(raw) + 1
+            if len(raw) <= MAX_ITEM_BYTES:
+                decoded = _decode_lines(file, raw, first=offset == 0)
+                if _fits_item(decoded):
+                    return decoded, len(raw) + 1
             lines = raw.split(file.newline)
             if len(lines) == 1:
                 raise self._too_long(offset)
@@ -172,8 +195,12 @@ class LineSource(Source):
         """Return the error for the oversized line that starts at this offset."""
         with TextFile(self.path, self.encoding, self.errors) as file:
             number = 1
-            while file.offset < offset and (block := file.read()):
-                number += block.count(file.newline, 0, len(block) - max(0, file.offset - offset))
+            while file.offset < offset:
+                block = file.read()
+                if not block:
+                    break
+                overshoot = max(0, file.offset - offset)
+                number += block.count(file.newline, 0, len(block) - overshoot)
         return CannotTravel(f"Cannot feed line {number} of {self.path}: an item is limited to {MAX_ITEM_BYTES:,} bytes")
 
 
@@ -201,12 +228,15 @@ def _decode_lines(file: TextFile, raw: bytes, *, first: bool) -> JoinedLines | l
     # Decode line by line: an invalid byte may have swallowed a newline.
     lines = [file.decoded(line) for line in raw.split(file.newline)]
     lines = [line.rstrip("\r").lstrip("\0") for line in lines]
-    return [lines[0].removeprefix("\ufeff"), *lines[1:]] if first else lines
+    if first:
+        lines[0] = lines[0].removeprefix("\ufeff")
+    return lines
 
 
 def _fits_item(decoded: JoinedLines | list[str]) -> bool:
+    lines = decoded.split("\n") if isinstance(decoded, JoinedLines) else decoded
     try:
-        pack(decoded.split("\n") if isinstance(decoded, JoinedLines) else decoded)
+        pack(lines)
     except CannotTravel:
         return False
     return True

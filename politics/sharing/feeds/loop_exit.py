@@ -26,11 +26,36 @@ def count_exit_references() -> list[int]:
     """
     if sys.version_info >= (3, 12):
         return []
-    return [
-        sys.getrefcount(exc_type)
-        - sum(referrer is exc_type for owner in gc.get_referrers(exc_type) for referrer in gc.get_referents(owner))
-        for exc_type in (KeyboardInterrupt, SystemExit)
-    ]
+    counts = []
+    for exc_type in (KeyboardInterrupt, SystemExit):
+        total = sys.getrefcount(exc_type)
+        counts.append(total - _count_references_from_objects(exc_type))
+    return counts
+
+
+def _count_references_from_objects(target: object) -> int:
+    count = 0
+    for owner in gc.get_referrers(target):
+        for referent in gc.get_referents(owner):
+            if referent is target:
+                count += 1
+    return count
+
+
+def _traceback_in_flight(frame: FrameType) -> TracebackType | None:
+    """Return the traceback of the exception that is leaving `frame`, if any.
+
+    An exception that was handled earlier points to another instruction. So does one that a `finally` or `with` block
+    is passing on, but then the current instruction is RERAISE.
+    """
+    instruction = frame.f_lasti
+    is_reraising = frame.f_code.co_code[instruction] == RERAISE_OPCODE
+    for referrer in gc.get_referrers(frame):
+        if type(referrer) is not TracebackType or referrer.tb_frame is not frame:
+            continue
+        if is_reraising or referrer.tb_lasti == instruction:
+            return referrer
+    return None
 
 
 def loop_exit_error(frame: FrameType | None, before: list[int]) -> str:
@@ -41,26 +66,17 @@ def loop_exit_error(frame: FrameType | None, before: list[int]) -> str:
         before: the result of `count_exit_references` when the loop started.
     """
     while frame:
-        code = frame.f_code.co_code
-        at = frame.f_lasti
-        trace = next(
-            (
-                referrer
-                for referrer in gc.get_referrers(frame)
-                if type(referrer) is TracebackType
-                and referrer.tb_frame is frame
-                and (referrer.tb_lasti == at or code[at] == RERAISE_OPCODE)
-            ),
-            None,
-        )
+        trace = _traceback_in_flight(frame)
         if trace is None:
             return ""
         error = next((referrer for referrer in gc.get_referrers(trace) if isinstance(referrer, BaseException)), None)
-        if isinstance(error, GeneratorExit) or (error is None and code[trace.tb_lasti] == YIELD_OPCODE):
+        was_raised_at_yield = frame.f_code.co_code[trace.tb_lasti] == YIELD_OPCODE
+        if isinstance(error, GeneratorExit) or (error is None and was_raised_at_yield):
             frame = frame.f_back  # the loop is in a generator, that is itself being closed
             continue
-        if error is None:  # in Python 3.11
-            if any(now > then for now, then in zip(count_exit_references(), before, strict=True)):
+        if error is None:  # in Python 3.11, an exception in flight does not refer to its traceback
+            is_exiting = any(now > then for now, then in zip(count_exit_references(), before, strict=True))
+            if is_exiting:
                 return ""
             place = traceback.extract_tb(trace)[-1]
             return f"{place.line or 'an error'} (line {place.lineno} of {place.filename})"

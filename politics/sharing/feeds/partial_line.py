@@ -29,7 +29,7 @@ class PartialLine:
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self._size = -1
-        self._since = 0.0
+        self._since = 0.0  # when the file was first seen with that size
         self._warned = False
 
     def is_complete(self) -> bool:
@@ -42,17 +42,20 @@ class PartialLine:
         if status.st_size != self._size:
             self._size = status.st_size
             self._since = started_at
-        if self._since < started_at or time.time() - status.st_mtime < OLD_FILE_SECONDS:
+        is_repeated_check = self._since < started_at
+        if is_repeated_check or time.time() - status.st_mtime < OLD_FILE_SECONDS:
             while uptime() < started_at + QUIET_SECONDS:
                 time.sleep(POLL_SECONDS)
                 if os.fstat(self._file.fileno()).st_size != self._size:
                     return False
         writers = _writers(self._file)
-        if writers and not self._warned:
+        if not writers:
+            return True
+        if not self._warned:
             message = "%s: waiting for the rest of the last line; process %d has the file open for writing"
             log.warning(message, self._file.name, max(writers))
             self._warned = True
-        return not writers or (os.getpid() in writers and uptime() - self._since >= OWN_WRITER_WAIT_SECONDS)
+        return os.getpid() in writers and uptime() - self._since >= OWN_WRITER_WAIT_SECONDS
 
 
 def _writers(file: IO[bytes]) -> set[int]:
@@ -62,8 +65,14 @@ def _writers(file: IO[bytes]) -> set[int]:
         path = os.readlink(f"/proc/self/fd/{file.fileno()}")
         for link in glob.iglob("/proc/[0-9]*/fd/*"):
             with suppress(OSError):
-                if os.readlink(link) == path:
-                    flags = Path(link.replace("/fd/", "/fdinfo/")).read_text().split()[3]
-                    if int(flags, 8) & os.O_ACCMODE:
-                        found.add(int(link.split("/")[2]))
+                if os.readlink(link) == path and _is_open_for_writing(link):
+                    pid = link.split("/")[2]
+                    found.add(int(pid))
     return found
+
+
+def _is_open_for_writing(fd_link: str) -> bool:
+    info = Path(fd_link.replace("/fd/", "/fdinfo/")).read_text()
+    octal_flags = info.split()[3]  # the file starts with "pos: 0 flags: 0100001"
+    access_mode = int(octal_flags, 8) & os.O_ACCMODE
+    return access_mode != os.O_RDONLY

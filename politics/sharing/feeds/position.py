@@ -34,16 +34,20 @@ class CheckedPosition(int):
         at = note.get(POSITION_KEY)
         checksum = note.get(CHECKSUM_KEY)
         next_checksum = note.get(NEXT_CHECKSUM_KEY)
-        if type(at) is not int or type(checksum or next_checksum) is not int:
+        has_checksum = type(checksum or next_checksum) is int
+        if type(at) is not int or not has_checksum:
             return at
-        return cls(at, *(value if type(value) is int else None for value in (checksum, next_checksum)))
+        return cls(at, _int_or_none(checksum), _int_or_none(next_checksum))
 
     @staticmethod
     def encode(position: Any) -> dict[str, Any]:
         """Encode a position of any type for a record; `decode` is the inverse."""
-        checksums = (
-            {CHECKSUM_KEY: position.checksum, NEXT_CHECKSUM_KEY: position.next_checksum}
-            if isinstance(position, CheckedPosition)
-            else {}
-        )
-        return {POSITION_KEY: position} | {key: checksum for key, checksum in checksums.items() if checksum is not None}
+        encoded = {POSITION_KEY: position}
+        if isinstance(position, CheckedPosition):
+            checksums = {CHECKSUM_KEY: position.checksum, NEXT_CHECKSUM_KEY: position.next_checksum}
+            encoded |= {key: checksum for key, checksum in checksums.items() if checksum is not None}
+        return encoded
+
+
+def _int_or_none(value: object) -> int | None:
+    return value if type(value) is int else None

@@ -67,7 +67,9 @@ def rows(
         warn_once(
             log, "rows() skips rows unless they are ordered by the first column, but %.200r has no ORDER BY", str(query)
         )
-    return RowSource(connect, query, window, vigilant, after, 1 if vigilant else per_item)
+    if vigilant:
+        per_item = 1
+    return RowSource(connect, query, window, vigilant, after, per_item)
 
 
 _JSON_KEY_TYPES = {int, float, str}
@@ -103,20 +105,20 @@ class RowSource(Source):
         Raises:
             CannotTravel: the rows are not ordered by their first column, which a retry would not fix.
         """
-        if not isinstance(position, dict):
-            for found in self._windows(self.after if position is None else position):
-                yield (found, _key(found[-1])) if found else None
+        if not isinstance(position, dict):  # the layout of older versions
+            last_key = self.after if position is None else position
+            for found in self._windows(last_key):
+                if found:
+                    yield found, _key(found[-1])
+                else:
+                    yield None
             return
-        ((text, key),) = position.items()
-        count = int(text)
+        count = _row_count(position)
         pending = list[Any]()
-        for found in self._windows(unpack(key[0]) if isinstance(key, list) else key):
+        for found in self._windows(_last_key(position)):
             pending += found or []
-            while len(pending) >= (size := self.per_item or min(self.window, 1 + count // 1000)):
-                while size < len(pending) and collation_key(_key(pending[size])) == collation_key(
-                    _key(pending[size - 1])
-                ):
-                    size += 1  # the query cannot resume between equal keys
+            while len(pending) >= self._rows_per_item(count):
+                size = _extend_over_equal_keys(pending, self._rows_per_item(count))
                 item = pending[:size]
                 del pending[:size]
                 count += size
@@ -126,40 +128,40 @@ class RowSource(Source):
         if pending:
             yield pending, _position(count + len(pending), _key(pending[-1]))
 
+    def _rows_per_item(self, rows_read: int) -> int:
+        return self.per_item or min(self.window, 1 + rows_read // 1000)
+
     def resumed(self, position: Any, newest: Any) -> SourceItems:
         """See `Source.resumed`. Finished rows may be missing when the query is rerun."""
         found = self.begin(position)
         if isinstance(position, dict) and isinstance(newest, dict) and position != newest:
-            size = int(*newest)
-            reread = list[tuple[Any, Any]]()
-            while (entry := next(found, None)) and int(*entry[1]) <= size:
-                reread.append(entry)
-                if int(*entry[1]) == size:
-                    break
-            if not reread or reread[-1][1] != newest:
-                raise SourceChanged(position)
-            yield from reread
+            yield from _reread(found, position, newest)
         yield from found
 
     def _windows(self, last: Any) -> Iterator[list[Any] | None]:
         """Yield the rows after key `last`, one window at a time, and None while there are no new rows."""
-        if not hasattr(opened := self.connect(), "cursor"):
+        opened = self.connect()
+        if not hasattr(opened, "cursor"):
             advice = "For a SQLAlchemy engine, pass engine.raw_connection"
             raise TypeError(f"connect returned {opened!r}, which has no cursor(). {advice}")
         with contextlib.closing(opened) as connection:
             if type(last) is int and last == 0:
                 last = self._initial_key(connection)
             previous: list[Any] = []
-            while (found := self._fetch(connection, last)) or self.vigilant:
+            while True:
+                found = self._fetch(connection, last)
                 if found:
                     _check_keys(last, previous, found)
                     self._check_order(connection, found)
                     found = _trim_window(found, self.window)
                     previous = found
                     last = _key(found[-1])
-                else:
+                    yield found
+                elif self.vigilant:
                     time.sleep(POLL_SECONDS)
-                yield found or None
+                    yield None
+                else:
+                    return
 
     def _check_order(self, connection: Any, found: Sequence[Any]) -> None:
         """Raise `CannotTravel` if a row comes before one whose key the database considers lower.
@@ -177,11 +179,15 @@ class RowSource(Source):
     def _initial_key(self, connection: Any) -> Any:
         """Return 0, or "" for text keys: MySQL would compare those with 0 as numbers and skip some rows."""
         found = self._fetch(connection, 0)
-        if not found or (isinstance(_key(found[0]), str | bytes) and _key(found[0])):
-            with contextlib.suppress(Exception):  # other databases refuse to compare numbers with text
-                if (text_rows := self._fetch(connection, "")) and isinstance(_key(text_rows[0]), str | bytes):
-                    return ""
-            connection.rollback()
+        if found:
+            first_key = _key(found[0])
+            if not isinstance(first_key, str | bytes) or not first_key:  # "" would skip an empty key
+                return 0
+        with contextlib.suppress(Exception):  # other databases refuse to compare numbers with text
+            text_rows = self._fetch(connection, "")
+            if text_rows and isinstance(_key(text_rows[0]), str | bytes):
+                return ""
+        connection.rollback()
         return 0
 
     def _fetch(self, connection: Any, last: Any) -> list[Any]:
@@ -195,12 +201,47 @@ class RowSource(Source):
 def _position(count: int, key: Any) -> dict[str, Any]:
     if isinstance(key, datetime) and key.tzinfo:
         key = key.astimezone(UTC)  # a zone name might not fit the record
-    return {str(count): key if type(key) in _JSON_KEY_TYPES else [pack(key)]}
+    stored_key = key if type(key) in _JSON_KEY_TYPES else [pack(key)]
+    return {str(count): stored_key}
+
+
+def _row_count(position: dict[str, Any]) -> int:
+    (count,) = position.keys()
+    return int(count)
+
+
+def _last_key(position: dict[str, Any]) -> Any:
+    (stored_key,) = position.values()
+    return unpack(stored_key[0]) if isinstance(stored_key, list) else stored_key
+
+
+def _extend_over_equal_keys(pending: Sequence[Any], size: int) -> int:
+    """Return `size`, increased until the next row has another key. The query cannot resume between equal keys."""
+    while size < len(pending) and collation_key(_key(pending[size])) == collation_key(_key(pending[size - 1])):
+        size += 1
+    return size
+
+
+def _reread(found: SourceItems, position: dict[str, Any], newest: dict[str, Any]) -> list[tuple[Any, Any]]:
+    """Take the items between two positions from `found`. Raise `SourceChanged` unless they end exactly at `newest`."""
+    newest_count = _row_count(newest)
+    entries = []
+    for entry in found:
+        if entry is None:
+            break
+        entries.append(entry)
+        _, after = entry
+        if after == newest:
+            return entries
+        if _row_count(after) >= newest_count:
+            break
+    raise SourceChanged(position)
 
 
 def _key(row: Any) -> Any:
     """Return the first column of a row."""
-    return next(iter(row.values() if isinstance(row, dict) else row))
+    columns = row.values() if isinstance(row, dict) else row
+    return next(iter(columns))
 
 
 _BASE_LETTERS = str.maketrans({"ð": "d", "đ": "d", "ħ": "h", "ł": "l", "ø": "o", "æ": "ae", "œ": "oe"})

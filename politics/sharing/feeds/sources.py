@@ -94,12 +94,11 @@ def is_permanent_error(error: BaseException, item: int, duration: float) -> bool
     """
     is_driver_error = any(cls.__name__ == "ProgrammingError" for cls in type(error).__mro__)
     is_sqlite_error = getattr(error, "sqlite_errorcode", None) == 1  # SQLITE_ERROR, such as a missing table
-    certain = (
-        is_driver_error or is_sqlite_error or isinstance(error, TypeError | AttributeError | NameError | ImportError)
-    )
-    likely = isinstance(error, LookupError | ValueError | EOFError | FileNotFoundError | PermissionError)
-    return (
-        isinstance(error, UnicodeError)
-        or (certain and item == 0)
-        or (duration > PERMANENT_ERROR_SECONDS and (certain or likely))
-    )
+    is_code_error = isinstance(error, TypeError | AttributeError | NameError | ImportError)
+    is_certain_bug = is_driver_error or is_sqlite_error or is_code_error
+    is_likely_bug = isinstance(error, LookupError | ValueError | EOFError | FileNotFoundError | PermissionError)
+    if isinstance(error, UnicodeError):
+        return True
+    if is_certain_bug and item == 0:
+        return True
+    return duration > PERMANENT_ERROR_SECONDS and (is_certain_bug or is_likely_bug)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -38,7 +38,12 @@ class FeedState:
     position: Any = None
     """The source position before the first unfinished item, where the next feeder resumes."""
     complete: bool | str = False
-    """True, permanently, once all items are done; or the error that prevents reading the next item."""
+    """One of three values, as in the record:
+
+    - False while items remain.
+    - True once all items are done.
+    - The text of the error that prevents reading the next item.
+    """
     lost: bool = False
     """Whether later writes may have been lost. Consumers may then hold later items, so nothing new is assigned until
     all sessions with the previous feeder have expired. The feed resumes from the vacant record or from the last state
@@ -57,31 +62,37 @@ class FeedState:
     @classmethod
     def of(cls, record: Record | None) -> FeedState:
         """Read the state from a record. A missing or malformed record gives a new feed."""
-        note: Mapping[str, Any] = record.note if record else {}
+        if record is None:
+            return cls()
+        note = record.note
         progress = decode_progress(note.get(PROGRESS_KEY))
         complete = note.get(COMPLETE_KEY, False)
         if progress is None or not isinstance(complete, bool | str):
             return cls()
         dead_letters = note.get(DEAD_LETTERS_KEY, 0)
-        retry_request = record.orders.get(RETRY_REQUEST_KEY) if record else None
-        retry_request = retry_request if isinstance(retry_request, str) else ""
+        if type(dead_letters) is not int:
+            dead_letters = 0
+        retry_request = record.orders.get(RETRY_REQUEST_KEY)
+        if not isinstance(retry_request, str):
+            retry_request = ""
         source_ended = note.get(SOURCE_ENDED_KEY) is True
-        if complete is True and retry_request and retry_request != note.get(RETRY_REQUEST_KEY):
+        is_retry_pending = retry_request not in ("", note.get(RETRY_REQUEST_KEY))
+        if complete is True and is_retry_pending:  # reopen the feed for its dead letters
             complete = False
             source_ended = True
+        encoded_newest = note.get(NEWEST_POSITION_KEY)
+        newest = CheckedPosition.decode(encoded_newest) if isinstance(encoded_newest, dict) else None
         state = cls(
             progress,
             CheckedPosition.decode(note),
             complete,
-            dead_letters=dead_letters if type(dead_letters) is int else 0,
+            dead_letters=dead_letters,
             retry_request=retry_request,
             source_ended=source_ended,
-            newest=CheckedPosition.decode(newest)
-            if isinstance(newest := note.get(NEWEST_POSITION_KEY), dict)
-            else None,
+            newest=newest,
             local_items=_decode_ranges(note.get(LOCAL_ITEMS_KEY)),
         )
-        return state.after_loss() if record and record.state is State.VACANT else state
+        return state.after_loss() if record.state is State.VACANT else state
 
     def after_loss(self) -> FeedState:
         """Return this state, marked as possibly outdated by a lost record."""
@@ -99,22 +110,19 @@ class FeedState:
             **CheckedPosition.encode(self.position),
             COMPLETE_KEY: self.complete,
         }
-        note |= {DEAD_LETTERS_KEY: self.dead_letters} if self.dead_letters else {}
-        note |= {RETRY_REQUEST_KEY: self.retry_request} if self.retry_request else {}
-        note |= {SOURCE_ENDED_KEY: True} if self.source_ended else {}
+        if self.dead_letters:
+            note[DEAD_LETTERS_KEY] = self.dead_letters
+        if self.retry_request:
+            note[RETRY_REQUEST_KEY] = self.retry_request
+        if self.source_ended:
+            note[SOURCE_ENDED_KEY] = True
         newest = {} if self.newest is None else {NEWEST_POSITION_KEY: CheckedPosition.encode(self.newest)}
         local_items = {LOCAL_ITEMS_KEY: _encode_ranges(self.local_items)} if self.local_items else {}
-        short = {**note, PROGRESS_KEY: progress[:3]}
-        candidates = (
-            {**note, **newest, **local_items},
-            {**note, **newest},
-            note,
-            short,
-            {**short, EXTRA_HOSTS_KEY: ""},
-        )
-        return next(
-            (candidate for candidate in candidates if len(str(candidate)) <= MAX_METADATA_CHARS), candidates[-1]
-        )
+        without_free_items = {**note, PROGRESS_KEY: progress[:3]}
+        for candidate in ({**note, **newest, **local_items}, {**note, **newest}, note, without_free_items):
+            if len(str(candidate)) <= MAX_METADATA_CHARS:
+                return candidate
+        return {**without_free_items, EXTRA_HOSTS_KEY: ""}
 
 
 def _encode_ranges(numbers: Iterable[int]) -> list[int]:

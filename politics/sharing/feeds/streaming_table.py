@@ -72,11 +72,10 @@ class StreamingTable(AssignmentTable):
         self._failed_at = dict.fromkeys(self.failed_items, now)
 
         for number, history in self.failed_items.items():
+            is_dead_letter = history.state is AttemptState.DEAD_LETTERED
             if history.state is AttemptState.REQUEUED:
                 self.requeue(number, in_doubt=True)
-            elif (
-                history.state is AttemptState.DEAD_LETTERED and not self.is_done(number) and number < progress.assigned
-            ):
+            elif is_dead_letter and not self.is_done(number) and number < progress.assigned:
                 self._in_doubt.pop(number, None)  # the previous feeder exited before recording it as done
                 self._finish(number)
             elif number in self._free:
@@ -106,8 +105,12 @@ class StreamingTable(AssignmentTable):
 
     def is_done(self, number: int) -> bool:
         """Return whether an item is done and not requeued."""
-        done = number < self._mark or bool(self._done >> (number - self._mark) & 1)
-        return done and number not in self._requeued
+        if number in self._requeued:
+            return False
+        if number < self._mark:
+            return True
+        bit = (self._done >> (number - self._mark)) & 1
+        return bit == 1
 
     def grow(self, ahead: int) -> bool:
         """Add one item. Return False if `ahead` items are already waiting, or the record has no room for more."""
@@ -121,7 +124,8 @@ class StreamingTable(AssignmentTable):
         """Whether no consumer can still hold an item that a previous feeder assigned."""
         held = {number for session in self.sessions.values() for number in session.fences}
         held |= {number for number, free in self._free.items() if free == RESERVED}
-        return self._in_doubt.keys() | held <= self._requeued
+        held.update(self._in_doubt)
+        return held.issubset(self._requeued)
 
     def renumber(self) -> dict[int, ItemAttempts] | None:
         """Retire the numbers of all unfinished items, which will be read again under new ones.
@@ -143,9 +147,11 @@ class StreamingTable(AssignmentTable):
     def assign(self, consumer: str, wanted: int, now: float) -> list[ItemAssignment]:
         """See `AssignmentTable.assign`. No consumer gets more than an equal share of the available items."""
         available = len(self._free) + max(0, self.size - self._assigned)
-        share = min(wanted, -(-available // max(1, len(self.sessions))))
-        alone = any(number in self._free and self._is_ready(number, consumer, now) for number in self._suspects)
-        return super().assign(consumer, min(share, 1) if alone else share, now)
+        equal_share = math.ceil(available / max(1, len(self.sessions)))
+        limit = min(wanted, equal_share)
+        if any(number in self._free and self._is_ready(number, consumer, now) for number in self._suspects):
+            limit = min(limit, 1)
+        return super().assign(consumer, limit, now)
 
     def accept(self, consumer: str, number: int, fence: int) -> bool:
         """Reserve an item while its outcome is processed. Return False if the outcome does not count, as in `end`.
@@ -155,17 +161,22 @@ class StreamingTable(AssignmentTable):
         session = self.sessions.get(consumer)
         if session and session.fences.get(number) == fence:
             del session.fences[number]
-        elif self._free.get(number, RESERVED) == RESERVED:
+        elif not self._is_unreserved(number):
             return False
         self._free[number] = RESERVED
         return True
+
+    def _is_unreserved(self, number: int) -> bool:
+        """Return whether an item is free, and no outcome of it is being processed."""
+        return number in self._free and self._free[number] != RESERVED
 
     def leave(self, consumer: str, now: float, reason: str = "has ended") -> None:
         """See `AssignmentTable.leave`. The consumer's items are suspected of having crashed it."""
         session = self.sessions.get(consumer)
         super().leave(consumer, now, reason)
         self._loop_started_at.pop(consumer, None)
-        self._suspect([*session.fences] if session else [], f"{session.worker if session else ''}")
+        if session:
+            self._suspect([*session.fences], session.worker)
 
     def expire(self, now: float) -> None:
         """See `AssignmentTable.expire`. Items held in the previous feeder's process are released sooner."""
@@ -224,21 +235,23 @@ class StreamingTable(AssignmentTable):
         """Reserve and return, for dead-lettering, the items that no loop was allowed to try for a session timeout."""
         if not self.sessions or self.dead_letters >= MAX_DEAD_LETTERS:
             return []
-        found = [
-            history
-            for number, history in self.failed_items.items()
-            if self._free.get(number, RESERVED) != RESERVED
-            and self._failed_at[number] + self._timeout <= now
-            and not any(self._may_try(consumer, history) for consumer in self.sessions)
-        ]
+        found = [history for history in self.failed_items.values() if self._is_stranded(history, now)]
         self._free |= {history.number: RESERVED for history in found}
         return [replace(history, state=AttemptState.DEAD_LETTERED) for history in found]
+
+    def _is_stranded(self, history: ItemAttempts, now: float) -> bool:
+        if not self._is_unreserved(history.number):
+            return False
+        has_waited = self._failed_at[history.number] + self._timeout <= now
+        return has_waited and not any(self._may_try(consumer, history) for consumer in self.sessions)
 
     def due(self, now: float) -> float:
         """See `AssignmentTable.due`."""
         waits = [self._failed_at[number] + self._timeout for number in self.failed_items if number in self._free]
-        waits += [self._local_deadline] if self._local_items else []
-        return min([super().due(now), *(at for at in waits if at > now)])
+        if self._local_items:
+            waits.append(self._local_deadline)
+        upcoming = [at for at in waits if at > now]
+        return min([super().due(now), *upcoming])
 
     def requeue(self, number: int, *, in_doubt: bool = False) -> None:
         """Requeue an item that counts as done, once it is reread. `in_doubt` means that a consumer may hold it."""
@@ -249,7 +262,8 @@ class StreamingTable(AssignmentTable):
             self._free[number] = Availability(-math.inf)
 
     def _payload(self, number: int) -> Any:
-        return self.data.get(number, (None, 0))[0]
+        payload, _size = self.data.get(number, (None, 0))
+        return payload
 
     def _is_ready(self, number: int, consumer: str, now: float) -> bool:
         if not super()._is_ready(number, consumer, now):

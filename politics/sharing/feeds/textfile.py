@@ -87,7 +87,8 @@ class TextFile:
     """
 
     def __init__(self, path: Path, encoding: str, errors: str | None) -> None:
-        if not stat.S_ISREG(mode := path.stat().st_mode) and not stat.S_ISDIR(mode):
+        mode = path.stat().st_mode
+        if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):  # `open` rejects a directory
             raise ValueError(
                 f"{path} is not a regular file, so it cannot be resumed after a failover. To read a pipe once, use "
                 f"feed(…, open({str(path)!r}))"
@@ -102,7 +103,7 @@ class TextFile:
             raise
 
     def _open(self, encoding: str, errors: str | None) -> None:
-        named = codecs.lookup(encoding).name.removesuffix("-sig")
+        given_encoding = codecs.lookup(encoding).name.removesuffix("-sig")
         decompressor = _match_magic(_DECOMPRESSORS, self.file.read(16))
         self.file.seek(0)
         self._text: IO[bytes] | _Transcoder = decompressor(self.file) if decompressor else self.file
@@ -110,15 +111,17 @@ class TextFile:
         """Whether the file is compressed, in which case its end is unambiguous."""
         with self._decompression_errors():
             sample = self._text.read(SAMPLE_BYTES)
-        if description := _match_magic(_BINARY_FORMATS, sample):
+        description = _match_magic(_BINARY_FORMATS, sample)
+        if description:
             raise ValueError(f"{self.file.name} is {description}")
-        marked = next((_BOM_ENCODINGS[mark] for mark in _BOM_ENCODINGS if sample.startswith(mark)), "")
-        self.encoding = marked or named
-        if self.encoding == "utf-8" and not marked and not errors:
+        bom_encoding = next((name for bom, name in _BOM_ENCODINGS.items() if sample.startswith(bom)), "")
+        self.encoding = bom_encoding or given_encoding
+        if self.encoding == "utf-8" and not bom_encoding and not errors:
             _check_utf8(self.file.name, sample)
         if "\n".encode(self.encoding) != b"\n":
             self._text = _Transcoder(self._text, self.encoding)
-            self.encoding, sample = "utf-8", self._text.read(SAMPLE_BYTES)
+            sample = self._text.read(SAMPLE_BYTES)
+            self.encoding = "utf-8"
         self.newline = b"\r" if b"\r" in sample and b"\n" not in sample else b"\n"
         self.seek_line(0)
 
@@ -135,20 +138,25 @@ class TextFile:
             FileChanged: no line ends at the offset, or a different line does.
         """
         self.offset = offset
-        self._last = b""
+        self._last = b""  # the end of the last block, which `read` verifies
         if offset:
             size = min(offset, CHECKSUM_BYTES)
             self._text.seek(offset - size)
             before = self._text.read(size)
-            while len(before) < size and (more := self._text.read(size - len(before))):
+            while len(before) < size:
+                more = self._text.read(size - len(before))
+                if not more:
+                    break
                 before += more
-            is_end = before.endswith(self.newline) or not self._text.read(1)
-            if len(before) < size or not is_end or last_checksum not in (None, self.checksum(before)):
+            is_line_end = before.endswith(self.newline) or not self._text.read(1)
+            is_same_line = last_checksum in (None, self.checksum(before))
+            if len(before) < size or not is_line_end or not is_same_line:
                 raise self._changed_error()
         elif self._text is self.file:
             with suppress(OSError, AttributeError):  # the file is one big hole, or SEEK_DATA is unsupported
                 # Portable Python builds for Linux (conda, uv) may have no name for SEEK_DATA.
-                self.offset = os.lseek(self.file.fileno(), 0, 3 if sys.platform == "linux" else os.SEEK_DATA)
+                seek_data = 3 if sys.platform == "linux" else os.SEEK_DATA
+                self.offset = os.lseek(self.file.fileno(), 0, seek_data)
         self._text.seek(self.offset)
 
     def read(self) -> bytes:
@@ -164,12 +172,15 @@ class TextFile:
         with self._decompression_errors():
             block = self._text.read(BLOCK_BYTES)
         self.offset += len(block)
-        self._last = block[-CHECKSUM_BYTES:] or self._last
+        if block:
+            self._last = block[-CHECKSUM_BYTES:]
         return block
 
     def checksum(self, before: bytes) -> int:
         """Return a checksum of the last line in `before`."""
-        return zlib.crc32(before[-CHECKSUM_BYTES:].removesuffix(self.newline).rpartition(self.newline)[2])
+        tail = before[-CHECKSUM_BYTES:].removesuffix(self.newline)
+        _, _, last_line = tail.rpartition(self.newline)
+        return zlib.crc32(last_line)
 
     def decoded(self, data: bytes) -> str:
         """Decode complete lines."""
@@ -223,12 +234,18 @@ class _Transcoder:
         self._file.seek(0)
         self._decoder = codecs.getincrementaldecoder(self._encoding)("replace")
         self._rest = b""
-        while offset and (block := self.read(BLOCK_BYTES)):
+        while offset:  # the offset counts transcoded bytes, so they must be read and discarded
+            block = self.read(BLOCK_BYTES)
+            if not block:
+                break
             self._rest = block[offset:]
             offset -= len(block) - len(self._rest)
 
     def read(self, size: int) -> bytes:
-        while not self._rest and (block := self._file.read(size)):
+        while not self._rest:
+            block = self._file.read(size)
+            if not block:
+                break
             self._rest = self._decoder.decode(block).encode()
         rest = self._rest[:size]
         self._rest = self._rest[size:]
@@ -239,18 +256,29 @@ def _match_magic(table: dict[bytes, Any], begin: bytes) -> Any:
     return next((table[pattern] for pattern in table if re.match(pattern, begin, re.DOTALL)), None)
 
 
+def _reject_utf16(path: str, sample: bytes) -> None:
+    """Reject UTF-16 that has no byte-order mark. The high byte of each ASCII character in it is zero."""
+    if b"\0" not in sample:
+        return
+    even_zeros = sample[0::2].count(0)
+    odd_zeros = sample[1::2].count(0)
+    for byte_order, high_zeros, low_zeros in (("le", odd_zeros, even_zeros), ("be", even_zeros, odd_zeros)):
+        if high_zeros > len(sample) / 4 and low_zeros < len(sample) / 100:
+            raise ValueError(f"{path} is UTF-16 without a byte-order mark. Pass encoding='utf-16-{byte_order}'")
+
+
 def _check_utf8(path: str, sample: bytes) -> None:
     """Reject text that is clearly not UTF-8. A few invalid bytes in otherwise valid text are tolerated."""
-    for byte_order, first in (("le", 1), ("be", 0)):
-        zeros = [sample[begin::2].count(0) if b"\0" in sample else 0 for begin in (first, 1 - first)]
-        if zeros[0] > len(sample) / 4 and zeros[1] < len(sample) / 100:
-            raise ValueError(f"{path} is UTF-16 without a byte-order mark. Pass encoding='utf-16-{byte_order}'")
+    _reject_utf16(path, sample)
     decoder = codecs.getincrementaldecoder("utf-8")("ignore")  # a log may end mid-character
-    legible = decoder.decode(sample).encode()
-    wrong = len(sample) - len(decoder.getstate()[0]) - len(legible)
-    if wrong > len(legible) - len(legible.translate(None, _NON_ASCII_BYTES)) and (
-        line := _LEGACY_TEXT_LINE.search(sample)
-    ):
+    valid = decoder.decode(sample).encode()
+    unfinished_character, _ = decoder.getstate()
+    invalid_count = len(sample) - len(unfinished_character) - len(valid)
+    valid_non_ascii_count = len(valid) - len(valid.translate(None, delete=_NON_ASCII_BYTES))
+    if invalid_count <= valid_non_ascii_count:
+        return
+    line = _LEGACY_TEXT_LINE.search(sample)
+    if line:
         number = sample.count(b"\n", 0, line.start()) + 1
         word = _NON_ASCII_WORD.findall(line[0])[0]
         raise ValueError(
