@@ -117,7 +117,8 @@ class ElectedConsumer(Daemon):
         if not self._politics_queues or not all(item.name for item in self._politics_queues):
             raise BadPolicy("queue must be a queue name or a non-empty list of names")
         for item in self._politics_queues:
-            if (kind := _queue_type(item)) != "classic" and not _has_single_active_consumer(item):
+            kind = _queue_type(item)
+            if kind != "classic" and not _has_single_active_consumer(item):
                 raise BadPolicy(
                     f"The {kind} queue {item.name!r} allows concurrent consumers. "
                     f"Declare it with queue_arguments={{'x-queue-type': {kind!r}, 'x-single-active-consumer': True}}"
@@ -257,7 +258,7 @@ class ElectedConsumer(Daemon):
             channel = connection.channel()
 
             def subscribe(queue: Queue, prefetch: int) -> None:
-                channel.basic_qos(0, prefetch, False)
+                channel.basic_qos(prefetch_size=0, prefetch_count=prefetch, a_global=False)
                 channel.basic_consume(
                     queue.name,
                     consumer_tag=queue.name,
@@ -398,7 +399,10 @@ def _take_redeliveries(queue: Queue, take: Callable[[], Message | None]) -> None
 def _explain(error: BaseException | None) -> str:
     """Return the message of a connection or channel error, with its fix if one is known."""
     why = mask_passwords(str(error or "")) or "no response"
-    return why + next((f" ({hint})" for fragment, hint in ERROR_HINTS.items() if fragment in why), "")
+    for fragment, hint in ERROR_HINTS.items():
+        if fragment in why:
+            return f"{why} ({hint})"
+    return why
 
 
 def _dead_letter_headers(message: Message, error: str) -> dict[str, Any]:

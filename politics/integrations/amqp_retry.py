@@ -76,7 +76,8 @@ class MessageRetrier:
         content = _content(message)
         progress = self._progress.get(name)
         if progress is None or progress.content != content or not message.delivery_info["redelivered"]:
-            progress = self._progress[name] = MessageProgress(content)
+            progress = MessageProgress(content)
+            self._progress[name] = progress
         if progress.finished:
             log.info("%s: skipping a redelivered message from %s that was already handled", self._group, name)
         else:
@@ -98,7 +99,7 @@ class MessageRetrier:
             return term.lost.is_set() or message.acknowledged
 
         def should_stop(_state: RetryCallState) -> bool:
-            progress.failures += 1
+            progress.failures += 1  # tenacity calls this once after each failure
             return is_settled() or progress.failures == self._attempts
 
         def log_retry(state: RetryCallState) -> None:
@@ -138,7 +139,8 @@ class MessageRetrier:
         progress.finished = not message.acknowledged
 
     def _perform(self, message: Any) -> None:
-        if problem := describe_unrun_result(self._work(message, self._term)):
+        problem = describe_unrun_result(self._work(message, self._term))
+        if problem:
             raise TypeError(problem)
 
 

@@ -89,7 +89,7 @@ class FirstElection:
         """Note a read of the lease record. The first one may find a dead leader, so only a change counts."""
         if self._is_first_read:
             self._is_first_read = False
-            self._first_key = record and record.key
+            self._first_key = record.key if record else None
         if record is None or record.state is State.VACANT:
             return
         if self._won_at is None and record.key != self._first_key:
@@ -138,8 +138,11 @@ class LeaderJobs:
         self._another_leads = False
         self._local_jobs: dict[str, str] = {}
         """The names, by id, of the in-memory jobs that were added at run time and not yet warned about."""
-        self._process, scheduler._process_jobs = scheduler._process_jobs, self._process_jobs_if_leading
-        self._add, scheduler._real_add_job = scheduler._real_add_job, self._add_job
+        # APScheduler has no hook that runs before it submits or stores a job, so wrap the two private methods that do.
+        self._process = scheduler._process_jobs
+        scheduler._process_jobs = self._process_jobs_if_leading
+        self._add = scheduler._real_add_job
+        scheduler._real_add_job = self._add_job
         self._wakeup = threading.Event()
         """Set when jobs are submitted or finish, and when the term ends."""
         scheduler.add_listener(self._on_submitted, EVENT_JOB_SUBMITTED | EVENT_JOB_MAX_INSTANCES)
@@ -252,7 +255,7 @@ class LeaderJobs:
         APScheduler would schedule from now. With a shared job store, one process that restarts just after the run time
         would then drop that run for all processes.
         """
-        if not hasattr(job, "next_run_time"):
+        if not hasattr(job, "next_run_time"):  # a new job has this attribute only if the caller has chosen a time
             stored = None
             with contextlib.suppress(Exception):  # its function may be gone, which is why it is replaced
                 stored = self._scheduler._lookup_jobstore(alias).lookup_job(job.id)
@@ -324,7 +327,7 @@ class LeaderJobs:
 
     def _wait_for_scheduler(self) -> bool:
         """Wait until the scheduler has finished submitting jobs. Return False if it stays blocked in a job store."""
-        lock = self._scheduler._jobstores_lock
+        lock = self._scheduler._jobstores_lock  # `_process_jobs` holds it while it submits
         if not lock.acquire(timeout=JOB_STORE_TIMEOUT_SECONDS):
             return False
         lock.release()
@@ -334,7 +337,8 @@ class LeaderJobs:
         """Advance the jobs in memory past the times that earlier leaders have submitted."""
         latest = datetime.fromtimestamp(self._submitted_ms / 1000, UTC)
         after = latest + timedelta(microseconds=1)
-        if (ahead := (self._submitted_ms - wall_ms()) / 1000) > CLOCK_LAG_WARNING_SECONDS:
+        ahead = (self._submitted_ms - wall_ms()) / 1000
+        if ahead > CLOCK_LAG_WARNING_SECONDS:
             log.warning(
                 "%s: jobs have run up to %s, and this host's clock is %.0f s behind that: in-memory jobs will not "
                 "run until then; if the other clock was wrong, stop all processes and restart them with a new name",
@@ -343,7 +347,9 @@ class LeaderJobs:
                 ahead,
             )
         for alias, store in tuple(self._scheduler._jobstores.items()):
-            for job in self._scheduler.get_jobs(alias) if isinstance(store, MemoryJobStore) else ():
+            if not isinstance(store, MemoryJobStore):
+                continue
+            for job in self._scheduler.get_jobs(alias):
                 if job.next_run_time is None or job.next_run_time > latest:  # a job without a next time is paused
                     continue
                 log.info("%s: skipping the runs of %r that were due under an earlier leader", self._name, job.name)
@@ -361,7 +367,10 @@ class LeaderJobs:
         """Write each submitted time to the record, until the term ends or only a third of the lease is left."""
         margin = self._leader_loop.policy.ttl / 3
         written = self._submitted_ms
-        while (remaining := term.remaining() - margin) > 0 and not term.lost.is_set():
+        while True:
+            remaining = term.remaining() - margin
+            if remaining <= 0 or term.lost.is_set():
+                return
             self._wakeup.wait(min(remaining, JOB_STORE_TIMEOUT_SECONDS))
             self._wakeup.clear()
             if self._clock.now() > self._query_started_at + JOB_STORE_TIMEOUT_SECONDS:
@@ -389,8 +398,12 @@ class LeaderJobs:
 
     def _running(self) -> list[str]:
         """Return the ids of the running jobs."""
-        executors = tuple(self._scheduler._executors.values())
-        return [str(job) for executor in executors for job, count in tuple(executor._instances.items()) if count > 0]
+        running = []
+        for executor in tuple(self._scheduler._executors.values()):
+            # APScheduler has no public list of running jobs. Other threads change these counts, so iterate a copy.
+            run_counts = tuple(executor._instances.items())
+            running += [str(job_id) for job_id, count in run_counts if count > 0]
+        return running
 
 
 def run_on_leader(

@@ -48,7 +48,7 @@ def leading(
         BadPolicy, BadStoreURL: a setting is invalid.
     """
     # Validate now, so that a mistake fails at start-up instead of being logged by a process that keeps serving.
-    LeaderLoop(name, print, **options)
+    LeaderLoop(name, lambda _term: None, **options)  # never started
     require_async(name, work)
     find_store(options.get("store"), options.get("servers"))
 

@@ -63,7 +63,8 @@ class BeatAgenda:
         The position advances even while nothing is due, so an entry that is added later has no missed ticks. If it is
         due as it stands, like a one-off task whose time has passed, it is sent once.
         """
-        position = self.position = self.position or Position.first(now)
+        position = self.position or Position.first(now)
+        self.position = position
         if self._queue is None:
             self._read_entries()
             self._queue = self._unsent_in_batch(position)
@@ -71,8 +72,11 @@ class BeatAgenda:
             due = self._next_due(position, now)
             if due is None or due > now:
                 self.position = position.passed(now)
-                return math.inf if due is None else (due - now) / 1e6
-            position = self.position = position.begin(due, now, self._catch_up)
+                if due is None:
+                    return math.inf
+                return (due - now) / 1e6
+            position = position.begin(due, now, self._catch_up)
+            self.position = position
             self._queue = self._unsent_in_batch(position)
             if self._queue and position.at > due:
                 self._warn_of_merged_ticks(position)
@@ -131,13 +135,16 @@ class BeatAgenda:
         """Return the digests of the unsent entries in the current batch."""
         if position.begun == position.at:
             return []
-        return [
-            digest
-            for digest, entry in self._entries.items()
-            if digest > position.entry
-            and self._check_at.get(digest, position.at) <= position.at
-            and self._is_due(entry, position, position.begun)[0]
-        ]
+        unsent = []
+        for digest, entry in self._entries.items():
+            was_sent = digest <= position.entry
+            is_due_later = self._check_at.get(digest, position.at) > position.at
+            if was_sent or is_due_later:
+                continue
+            is_due, _ = self._is_due(entry, position, position.begun)
+            if is_due:
+                unsent.append(digest)
+        return unsent
 
     def _is_due(self, entry: Any, position: Position, sent: int) -> tuple[bool, int]:
         """Return whether an entry has a tick in (`sent`, `position.at`], and when to check it again."""
@@ -148,7 +155,8 @@ class BeatAgenda:
             wait = microseconds(min(seconds or 0.0, YEAR_SECONDS))
         except Exception:  # as in Celery, a broken schedule must not stop the others
             log.exception("cannot determine when %r is due", entry.name)
-            due, wait = False, microseconds(self._scheduler.max_interval)
+            due = False
+            wait = microseconds(self._scheduler.max_interval)
         if wait <= 0:
             wait = 1 if due else RECHECK_MICROSECONDS
         return bool(due), position.at + wait

@@ -79,8 +79,10 @@ class Position:
 
     def covers(self, other: "Position") -> bool:
         """Return whether every tick that `other` counts as sent is also sent according to this position."""
-        same = (self.begun, self.at) == (other.begun, other.at)
-        return self.begun >= other.at or (same and self.entry >= other.entry)
+        if self.begun >= other.at:
+            return True
+        is_same_batch = (self.begun, self.at) == (other.begun, other.at)
+        return is_same_batch and self.entry >= other.entry
 
     def sent(self, entry: str) -> "Position":
         """Return the position after sending the entry with this digest."""

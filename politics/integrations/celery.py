@@ -84,22 +84,25 @@ def last_run(when: Any, since: int, sent: int, zone: Any) -> datetime:
     until = to_datetime(sent, UTC)
     if isinstance(when, solar):
         # A solar event's time varies by microseconds with the start of the search, so always search from midnight.
-        return _last_before(when, until.replace(hour=0, minute=0, second=0, microsecond=0), until, zone, HOUR * 12)
-    if (
-        isinstance(when, crontab)
-        and until.astimezone(zone).utcoffset() != (until - HOUR * 3).astimezone(zone).utcoffset()
-    ):
-        # DST changed in the last three hours. Counting from after the change would drop a run in the skipped hour, or
-        # duplicate one in the repeated hour.
-        return _last_before(when, until - HOUR * 3, until, zone, timedelta())
+        midnight = until.replace(hour=0, minute=0, second=0, microsecond=0)
+        return _last_before(when, midnight, until, zone, gap=HOUR * 12)
+    if isinstance(when, crontab):
+        earlier = until - HOUR * 3
+        has_dst_changed = until.astimezone(zone).utcoffset() != earlier.astimezone(zone).utcoffset()
+        if has_dst_changed:
+            # Counting from after the change would drop a run in the skipped hour, or double one in the repeated hour.
+            return _last_before(when, earlier, until, zone, gap=timedelta())
     if not isinstance(when, schedule) or when.run_every <= timedelta():
         return to_datetime(sent, zone)
     if not when.relative:
-        return to_datetime(last_of_interval(when.run_every // timedelta(microseconds=1), since, sent), UTC)
+        step_microseconds = when.run_every // timedelta(microseconds=1)
+        return to_datetime(last_of_interval(step_microseconds, since, sent), UTC)
     # A relative interval starts on a full local minute, hour or day, and its steps are counted in local time.
+    # `delta_resolution` rounds down to that unit. It takes only a datetime, hence the detour through `datetime.min`.
     step = delta_resolution(datetime.min + when.run_every, when.run_every) - datetime.min
     start = delta_resolution(to_datetime(since, zone), when.run_every).replace(microsecond=0)
-    last: datetime = start + (to_datetime(sent, zone) - start) // step * step
+    full_steps = (to_datetime(sent, zone) - start) // step
+    last: datetime = start + full_steps * step
     return last
 
 
@@ -111,8 +114,11 @@ def _last_before(when: Any, start: datetime, until: datetime, zone: Any, gap: ti
     before = when.nowfun
     now = start
     try:
-        when.nowfun = lambda: now.astimezone(zone)
-        while now < (event := now + when.remaining_estimate(now.astimezone(zone))) <= until:
+        when.nowfun = lambda: now.astimezone(zone)  # the schedule's clock, which follows `now` through the loop
+        while True:
+            event = now + when.remaining_estimate(now.astimezone(zone))
+            if not now < event <= until:
+                break
             now = event + gap
     finally:
         when.nowfun = before
@@ -165,7 +171,8 @@ class LeaderScheduler(Scheduler):
         self._clock = SystemClock()
         self._log_throttle = LogThrottle(log, self._clock)
         self._rejected_since: dict[str, float] = {}  # per entry, when the broker started rejecting its tasks
-        self._ticking = self._unwritten = False
+        self._ticking = False  # whether `tick` is running
+        self._unwritten = False  # whether the last send is not yet in the record
         self._last_tick_at = 0.0  # when `tick` was last called
 
     @property
@@ -206,7 +213,8 @@ class LeaderScheduler(Scheduler):
 
         A standby campaigns here for one second at a time, so there is no background thread to handle on fork or exit.
         """
-        self._ticking, self._last_tick_at = True, self._clock.now()
+        self._last_tick_at = self._clock.now()
+        self._ticking = True
         try:
             if self._term is None:
                 self._term = self._campaign()
@@ -258,12 +266,16 @@ class LeaderScheduler(Scheduler):
 
     def _metadata(self, _now: float) -> Mapping[str, Any]:
         """Return the metadata for every write of the record, including renewals. Thread-safe."""
-        position = self._agenda.position = self._agenda.position or Position.first(_wall_microseconds())
+        position = self._agenda.position or Position.first(_wall_microseconds())
+        self._agenda.position = position
         return position.note()
 
     def _warn_if_clock_lags(self) -> None:
         position = self._agenda.position
-        if position and (ahead := (position.at - _wall_microseconds()) / 1e6) > self._catch_up:
+        if position is None:
+            return
+        ahead = (position.at - _wall_microseconds()) / 1e6
+        if ahead > self._catch_up:
             log.warning(
                 "%s: ticks have been sent up to %s, and this host's clock is %.0f s behind that: nothing will be sent "
                 "until then; if the other clock was wrong, stop all beats and restart them with a new politics_group",
@@ -291,23 +303,24 @@ class LeaderScheduler(Scheduler):
             if self._unwritten:
                 term.proclaim(self._metadata)
                 self._unwritten = False
-            found = self._agenda.next(_wall_microseconds())
-            if not isinstance(found, float):
-                self._send(term, found)
+            entry_or_seconds = self._agenda.next(_wall_microseconds())
+            if not isinstance(entry_or_seconds, float):
+                self._send(term, entry_or_seconds)
                 self._log_throttle.clear()
                 return
+            wait = entry_or_seconds
         except LeadershipLost:
             return
         except StoreUnavailable as exc:
             self._log_delay(exc)  # send nothing more until the last tick is recorded
-            found = self._policy.retry_every
+            wait = self._policy.retry_every
         except outage_errors as exc:
             self._log_delay(exc)
             self._step_back()  # the tick is still unsent, and another beat may reach the broker or the database
             return
         if self._inner.should_sync():
-            self._inner._do_sync()
-        term.lost.wait(min(found, self.max_interval, MAX_TICK_SECONDS))  # a handover request ends this wait
+            self._inner._do_sync()  # unlike `sync`, this also resets what `should_sync` counts
+        term.lost.wait(min(wait, self.max_interval, MAX_TICK_SECONDS))  # a handover request ends this wait
 
     def _step_back(self) -> None:
         """Resign, and give other beats time to take the lease."""
@@ -329,7 +342,10 @@ class LeaderScheduler(Scheduler):
         connection.ensure_connection(max_retries=1, interval_start=0)
         producer = self._inner.producer
         driver = connection.transport.driver_name
-        connection.ensure(producer, lambda: _ping_broker(driver, producer.channel), max_retries=1, interval_start=0)()
+        ping_with_reconnect = connection.ensure(
+            producer, lambda: _ping_broker(driver, producer.channel), max_retries=1, interval_start=0
+        )
+        ping_with_reconnect()
         with _deferring_signals():
             term.check()
             position = self._agenda.position
@@ -380,7 +396,8 @@ class LeaderScheduler(Scheduler):
         with connection.clone() as another:
             another.ensure_connection(max_retries=1, interval_start=0)
         now = self._clock.now()
-        if now < self._rejected_since.setdefault(name, now) + self._policy.ttl:
+        rejected_since = self._rejected_since.setdefault(name, now)
+        if now < rejected_since + self._policy.ttl:
             raise OperationalError(f"{name}: {exc}") from exc
 
     def _is_too_late(self, entry: Any, at: int) -> bool:
@@ -412,7 +429,7 @@ def _ping_broker(driver: str, channel: Any) -> None:
     if driver == "redis":
         channel.client.ping()
     elif driver == "py-amqp":
-        channel.basic_qos(0, 0, False)
+        channel.basic_qos(prefetch_size=0, prefetch_count=0, a_global=False)  # AMQP has no ping; this sets no limit
 
 
 def _inner_scheduler_class(conf: Any) -> Any:
@@ -422,7 +439,8 @@ def _inner_scheduler_class(conf: Any) -> Any:
         BadPolicy: `politics_beat_scheduler` is not a scheduler, or is `LeaderScheduler` itself.
     """
     short = dict(load_extension_class_names("celery.beat_schedulers"))
-    if name := conf.get("politics_beat_scheduler"):
+    name = conf.get("politics_beat_scheduler")
+    if name:
         wrapped = symbol_by_name(name, aliases=short)
         if not callable(wrapped):
             raise BadPolicy(f"politics_beat_scheduler: {name!r} is not a scheduler. Short names: {sorted(short)}")
@@ -430,9 +448,8 @@ def _inner_scheduler_class(conf: Any) -> Any:
             raise BadPolicy("politics_beat_scheduler must name another scheduler, the one that supplies the entries")
     else:
         wrapped = symbol_by_name(conf.beat_scheduler, aliases=short)
-        if (
-            _is_leader_scheduler(wrapped) or wrapped is PersistentScheduler
-        ):  # Celery's default, whose file we do not need
+        # `PersistentScheduler` is Celery's default, whose file we do not need.
+        if _is_leader_scheduler(wrapped) or wrapped is PersistentScheduler:
             return Scheduler
     return wrapped
 
@@ -473,5 +490,5 @@ def _deferring_signals() -> Iterator[None]:
         yield
     finally:
         restore()
-        for number in received[:1]:
-            signal.raise_signal(number)
+        if received:
+            signal.raise_signal(received[0])

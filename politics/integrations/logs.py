@@ -104,7 +104,8 @@ class RemoteLogHandler(logging.Handler):
         """Buffer a record, or drop it if the buffer is full."""
         try:
             attributes = _serialize(record)
-            if not (sender := self._sender.peek()):
+            sender = self._sender.peek()
+            if not sender:
                 sender = self._sender.get()
                 Finalize(None, self.close, exitpriority=0)  # the children of `multiprocessing` do not run `atexit`
             sender.put(attributes)
@@ -114,7 +115,8 @@ class RemoteLogHandler(logging.Handler):
     def close(self) -> None:
         """Flush the buffer if the collector is reachable, then stop."""
         atexit.unregister(self.close)
-        if sender := self._sender.peek():
+        sender = self._sender.peek()
+        if sender:
             sender.close()
         super().close()
 
@@ -145,7 +147,7 @@ class _Sender:
         if self._closing:
             return
         self._closing = True
-        if self._log_throttle.problem:
+        if self._log_throttle.problem:  # the collector is known to be down, so do not wait for it
             self._stop.set()
         with contextlib.suppress(Full):
             self._queue.put(None, timeout=FLUSH_TIMEOUT_SECONDS)
@@ -188,24 +190,27 @@ def _serialize(record: logging.LogRecord) -> Record:
     """Return a record's attributes as serializable values."""
     text = {"msg": MESSAGE_FORMATTER.format(record), "host": socket.gethostname()}
     rest = dict.fromkeys(("args", "exc_info", "exc_text", "stack_info"))  # already rendered into `msg`
-    return {
-        name: value
-        if value is None or isinstance(value, int | float)
-        else str(value)[:MAX_VALUE_CHARS].encode(errors="backslashreplace").decode()
-        for name, value in (vars(record) | rest | text).items()
-    }
+    attributes = vars(record) | rest | text
+    return {name: _serialize_value(value) for name, value in attributes.items()}
+
+
+def _serialize_value(value: object) -> object:
+    if value is None or isinstance(value, int | float):
+        return value
+    text = str(value)[:MAX_VALUE_CHARS]
+    return text.encode(errors="backslashreplace").decode()  # escapes lone surrogates
 
 
 def _batches(queue: Queue[Record | None]) -> Iterator[list[Record]]:
     """Yield the queued records in batches, until the None sentinel."""
-    record: Record | None = {}
-    while record is not None:
-        batch = list[Record]()
+    batch = list[Record]()
+    while True:
         record = queue.get()
-        while record is not None:
-            batch.append(record)
-            if len(batch) == BATCH_SIZE or queue.empty():
-                break
-            record = queue.get()
-        if batch:
+        if record is None:
+            break
+        batch.append(record)
+        if len(batch) == BATCH_SIZE or queue.empty():
             yield batch
+            batch = []
+    if batch:
+        yield batch

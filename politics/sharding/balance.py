@@ -40,10 +40,12 @@ class Owner:
 
 def read_owner(record: Record) -> Owner:
     """Return the owner in a record. Falls back to the lease holder if the metadata is not a shard's."""
-    member, weight, shards = (record.note.get(name) for name in ("member", "weight", "shards"))
-    usable = type(weight) in (int, float) and 0 < weight < math.inf and type(shards) is int  # type: ignore[operator]
-    if usable and isinstance(member, str) and member:
-        return Owner(member, weight, shards)  # type: ignore[arg-type]
+    member = record.note.get("member")
+    weight: Any = record.note.get("weight")
+    shards = record.note.get("shards")
+    has_weight = type(weight) in (int, float) and 0 < weight < math.inf
+    if isinstance(member, str) and member and has_weight and type(shards) is int:
+        return Owner(member, weight, shards)
     return Owner(record.holder)
 
 
@@ -88,13 +90,15 @@ def fair_shares(count: int, weights: Mapping[str, float], held: Mapping[str, int
     result = {member: math.floor(count * weight / total) for member, weight in weights.items()}
 
     def priority(member: str) -> tuple[float, bool, str]:
-        part = result[member]
-        return -weights[member] / (part + 1), held.get(member, 0) <= part, member
+        """Return a sort key that is lowest for the member that gets the next shard."""
+        weight_per_shard = weights[member] / (result[member] + 1)
+        needs_move = held.get(member, 0) <= result[member]
+        return -weight_per_shard, needs_move, member
 
     queue = [priority(member) for member in result]
     heapq.heapify(queue)
     for _ in range(count - sum(result.values())):
-        member = queue[0][-1]
+        _, _, member = queue[0]
         result[member] += 1
         heapq.heapreplace(queue, priority(member))
     return result
@@ -112,16 +116,23 @@ def next_move(owners: Sequence[str | None], weights: Mapping[str, float], me: st
     held = Counter(owner for owner in owners if owner)
     share = fair_shares(len(owners), weights, held)
 
-    def one_of(wanted: Iterable[str | None]) -> int | None:
-        result = [shard for shard, owner in enumerate(owners) if owner in wanted]
-        return result[int(draw * len(result))] if result else None
+    def random_shard_of(wanted: Iterable[str | None]) -> int | None:
+        shards = [shard for shard, owner in enumerate(owners) if owner in wanted]
+        if not shards:
+            return None
+        return shards[int(draw * len(shards))]
 
-    if held[me] > share[me] and (shard := one_of([me])) is not None:
-        return HandOver(shard)
+    if held[me] > share[me]:
+        surplus_shard = random_shard_of([me])
+        if surplus_shard is not None:
+            return HandOver(surplus_shard)
     if held[me] < share[me]:
-        if (shard := one_of([None])) is not None:
-            return TakeShard(shard)
-        overloaded = [member for member in weights if held[member] > share[member]]
-        if not held[me] and (shard := one_of(overloaded)) is not None:
-            return AskFor(shard)
+        free_shard = random_shard_of([None])
+        if free_shard is not None:
+            return TakeShard(free_shard)
+        if not held[me]:
+            overloaded = [member for member in weights if held[member] > share[member]]
+            wanted_shard = random_shard_of(overloaded)
+            if wanted_shard is not None:
+                return AskFor(wanted_shard)
     return None

@@ -16,7 +16,7 @@ import functools
 import logging
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Protocol
+from typing import Any, Protocol
 
 from election import Event, LeadershipLost, LeasePolicy, LeaseTerm, Register, ask_to_resign
 from election.clock import Clock
@@ -117,7 +117,10 @@ class ShardWatch(LeaseWatch):
             return False
         view = self.candidate.view
         policy = self.candidate.policy
-        if view.record is None or not view.record.note.get("asked") or now >= view.since + RESERVED_POLLS * policy.poll:
+        if view.record is None:
+            return True
+        is_reserved = view.record.note.get("asked") and now < view.since + RESERVED_POLLS * policy.poll
+        if not is_reserved:
             return True
         return idle and view.record.note.get("member") != me
 
@@ -133,7 +136,13 @@ class ShardWatch(LeaseWatch):
             self.takeover = expired or may_be_lost(view.fence > 0, view, self.candidate.policy, now)
             self.asked = False
             self.streak.inherit(view.record)
-        return self.streak.around(lambda _now: {**owner.note, "asked": True} if self.asked else owner.note)
+
+        def note(_now: float) -> dict[str, Any]:
+            if self.asked:
+                return {**owner.note, "asked": True}
+            return owner.note
+
+        return self.streak.around(note)
 
 
 class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
@@ -183,6 +192,7 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
         self._limit = limit
         self._owner = Owner(member, worker.weight, worker.shards)
         self._requested: dict[PolledStore[ShardWatch], tuple[ShardWatch, int]] = {}
+        """For each server, the shard that was last requested, and its owner's fencing token at the time."""
         self._logged_shards: tuple[int, ...] = ()
         self._mismatch_log = LogThrottle(log, clock)
         self._takeover_log = LogThrottle(log, clock)
@@ -191,7 +201,12 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
     @property
     def owned(self) -> tuple[int, ...]:
         """The shards whose leases are valid right now."""
-        return tuple(watch.shard for watch in self._watches if (lead := watch.lead) and lead.valid)
+        shards = []
+        for watch in self._watches:
+            lead = watch.lead  # read once, because another thread may clear it
+            if lead and lead.valid:
+                shards.append(watch.shard)
+        return tuple(shards)
 
     # Polling thread.
 
@@ -203,10 +218,11 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
 
     def _poll_leases(self, store: PolledStore[ShardWatch]) -> None:
         self._reap_finished()
-        leaving = False
+        is_handing_over = False
         for watch in store.watches:
             if watch.lead:
-                leaving |= watch.lead.lost.is_set()
+                if watch.lead.lost.is_set():
+                    is_handing_over = True
             elif watch.changed:
                 self._poll_shard(watch, wanted=False)
         while not self._stop.is_set():
@@ -214,7 +230,10 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
                 case TakeShard(index):
                     self._poll_shard(store.watches[index], wanted=True)
                 # One handover at a time: the next starts once this lease is released, taken by another member or not.
-                case HandOver(index) if not leaving and (lead := store.watches[index].lead):
+                case HandOver(index) if not is_handing_over:
+                    lead = store.watches[index].lead
+                    if not lead:
+                        break
                     lead.ask_to_stop("another member is to have this shard")
                     return
                 case AskFor(index):
@@ -247,7 +266,7 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
         idle = not any(watch.lead for watch in store.watches)
         weights = {me: self._owner.weight}
         owners: list[str | None] = []
-        other_count = 0
+        other_count = 0  # another member's shard count, if it differs from ours
         for watch in store.watches:
             owner = self._owner if watch.lead else watch.owner(now)
             if owner:
@@ -256,8 +275,10 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
                     other_count = owner.shards
             if owner and (watch.lead or not watch.is_requested):
                 owners.append(owner.member)
+            elif not owner and watch.may_take(now, me, idle):
+                owners.append(None)
             else:
-                owners.append(None if not owner and watch.may_take(now, me, idle) else RESERVED)
+                owners.append(RESERVED)
         if not other_count:
             return next_move(owners, weights, me, self._rng()) or self._next_unclaimed(store, owners, now)
         if self._mismatch_log.due(str(other_count)):
@@ -280,7 +301,7 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
         now = self._clock.now()
         lead = self._attempt(watch, functools.partial(watch.plan, wanted=wanted, now=now, owner=self._owner))
         if not lead and now >= watch.pause_until and watch.owner(now):
-            watch.offered = False
+            watch.offered = False  # another member has kept the shard
         if lead:
             self._take(watch, lead)
         elif wanted and not watch.owner(now):  # another member is taking it, or it is not provably free yet
@@ -290,11 +311,13 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
 
     def _request_shard(self, store: PolledStore[ShardWatch], watch: ShardWatch) -> None:
         """Request a shard from its owner, unless the previous request is still pending."""
-        asked, fence = self._requested.get(store, (watch, 0))
-        record = asked.candidate.view.record
-        if asked.owner(self._clock.now()) and record and record.fence == fence:
+        last_requested, fence = self._requested.get(store, (watch, 0))
+        record = last_requested.candidate.view.record
+        is_pending = last_requested.owner(self._clock.now()) and record and record.fence == fence
+        if is_pending:
             return
-        if found := ask_to_resign(store.register, watch.name, clock=self._clock):
+        found = ask_to_resign(store.register, watch.name, clock=self._clock)
+        if found:
             log.info("%s: asking %s for shard %d", self.group, found, watch.shard)
             self._requested[store] = watch, found.fence
 
@@ -342,7 +365,7 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
         emit_event(self._on_event, Event(EventKind.SLOT_FAILED, watch.name, term.fence, seconds=0.0, reason=error))
         if watch.offered:
             return False
-        watch.hook_failures = watch.hook_failures + 1
+        watch.hook_failures += 1
         watch.offered = True
         extra = backoff(watch.hook_failures, self._rng(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
         watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll + extra
@@ -354,12 +377,13 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
         A failure does not move the shard. The other member would hand over a healthy shard in exchange, and with a
         fault in the data the swapping would never end.
         """
-        call = self._supervisor.call
         job = functools.partial(self._work_on, watch.shard, term)
         failures = 0
         while not term.lost.is_set():
             watch.streak.start()
-            failures, pause = self._after_job(watch, term, call(job, term._lease, term.label, limits), failures)
+            outcome = self._supervisor.call(job, term._lease, term.label, limits)
+            failures, pause = self._after_job(watch, term, outcome, failures)
+            del outcome  # its error would keep the job's frames alive during the pause
             term.lost.wait(pause)
 
     def _after_job(self, watch: ShardWatch, term: Term, outcome: Outcome, failures: int) -> tuple[int, float | None]:

@@ -32,14 +32,11 @@ def count_shards(read_record: RecordReader, group: str) -> int:
     Raises:
         StoreUnavailable: the store is unreachable.
     """
-    return next(
-        (
-            count
-            for shard in range(SHARD_COUNT_PROBES)
-            if (count := _shard_count(read_or_none(read_record, shard_lease_name(group, shard))))
-        ),
-        0,
-    )
+    for shard in range(SHARD_COUNT_PROBES):
+        count = _shard_count(read_or_none(read_record, shard_lease_name(group, shard)))
+        if count:
+            return count
+    return 0
 
 
 def read_shard_records(read_record: RecordReader, group: str) -> list[Record | None]:
@@ -48,9 +45,8 @@ def read_shard_records(read_record: RecordReader, group: str) -> list[Record | N
     Raises:
         StoreUnavailable: the store is unreachable.
     """
-    return [
-        read_or_none(read_record, shard_lease_name(group, shard)) for shard in range(count_shards(read_record, group))
-    ]
+    count = count_shards(read_record, group)
+    return [read_or_none(read_record, shard_lease_name(group, shard)) for shard in range(count)]
 
 
 def describe_ownership(records: Sequence[Record | None], now: float) -> Ownership:

@@ -102,7 +102,8 @@ class ShardWorker(Member, Daemon):
     @with_options_signature
     def __init__(self, **options: Unpack[ShardOptions]) -> None:
         check_misspellings(self, ShardWorker, METHODS)
-        self._effective_time_limit = time_limit_of(self, set_options(self, options, ShardOptions))
+        given = set_options(self, options, ShardOptions)
+        self._effective_time_limit = time_limit_of(self, given)
         _check_options(self)
         reject_isolate_runs(self, "ShardWorker")
         self.policy = _lease_policy(total_seconds(self.lease_ttl, "lease_ttl"), self.fast_failover)
