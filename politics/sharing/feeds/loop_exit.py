@@ -17,6 +17,8 @@ from politics.sharing.feeds.attempts import describe_error
 
 RERAISE_OPCODE = dis.opmap["RERAISE"]
 YIELD_OPCODE = dis.opmap["YIELD_VALUE"]
+_EXIT_TYPES = [KeyboardInterrupt, SystemExit]
+"""A list, because a collection would untrack a tuple, whose references would then seem to belong to no object."""
 
 
 def count_exit_references() -> list[int]:
@@ -27,7 +29,7 @@ def count_exit_references() -> list[int]:
     if sys.version_info >= (3, 12):
         return []
     counts = []
-    for exc_type in (KeyboardInterrupt, SystemExit):
+    for exc_type in _EXIT_TYPES:
         total = sys.getrefcount(exc_type)
         counts.append(total - _count_references_from_objects(exc_type))
     return counts

@@ -1,5 +1,6 @@
 """Retries and dead-lettering of failed feed items."""
 
+import gc
 import inspect
 import json
 import signal
@@ -249,3 +250,16 @@ def test_new_feeder_does_not_assign_a_requeued_item_that_a_loop_may_hold() -> No
     items_table.data[0] = ("payload", 7)
     assert not items_table.all_done
     assert items_table.assign("a", 1, 0.0) == []
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="later versions do not count references")
+def test_garbage_collection_does_not_look_like_an_exit() -> None:
+    gc.collect()
+    before = count_exit_references()
+    thresholds = gc.get_threshold()
+    gc.set_threshold(1)
+    try:
+        during_collections = count_exit_references()
+    finally:
+        gc.set_threshold(*thresholds)
+    assert during_collections == before
