@@ -29,7 +29,8 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Protocol, Self
+from dataclasses import dataclass, field
+from typing import Protocol, Self
 
 from election import LeaseTerm, Register
 from election.clock import Clock, SystemClock
@@ -50,9 +51,6 @@ from politics.runtime.supervisor import JobSupervisor
 from politics.runtime.time_limits import Stoppable, StopReason
 from politics.runtime.user_code import add_error_hint, main_thread_ended, user_code
 
-if TYPE_CHECKING:
-    from politics.runtime.refusals import Setup
-
 log = logging.getLogger("politics")
 contain_handler_errors(["politics", "election"])  # a worker may log before its life cycle begins
 
@@ -70,6 +68,17 @@ class EventLoop(Protocol):
     def leave(self, life_cycle: "LifeCycle") -> None: ...
 
     def join(self) -> None: ...
+
+
+@dataclass(frozen=True)
+class WorkerSetup:
+    """The job and the settings with which a worker is started."""
+
+    work: object
+    """The job that was passed to `start` or `process`, if any."""
+    settings: dict[str, object] = field(repr=False)  # a store's URL may contain a password
+    job_names: frozenset[str] = frozenset()
+    """The lease names of a scheduler's jobs. Empty for other workers."""
 
 
 class LifeCycle:
@@ -119,7 +128,7 @@ class LifeCycle:
         """Whether it has been `refused` since the application last started it."""
         self.seen_as_stopped = False
         """Whether its worker's `running` has returned False because it was `refused`. See `refusals.py`."""
-        self.setup: Setup | None = None
+        self.setup: WorkerSetup | None = None
         """What its worker was started with, if that is a `Daemon`."""
         self._suspended_when_refused = list[tuple[Callable[[], object], Callable[[], object]]]()
         self.loop: EventLoop | None = None

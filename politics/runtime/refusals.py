@@ -4,7 +4,7 @@ After `start()`, a worker that the store refuses, e.g. for a wrong password, kee
 the application may take it for stopped and set it up again, and cannot know whether it has recovered meanwhile.
 
 1. The application has *seen* a refusal once it has found `running` false because of it. Our own code must therefore
-   call `is_running` instead.
+   call `daemon.is_running` or ask the life cycle instead.
 2. A worker that is still refused counts as stopped. Starting or changing it ends its retries.
 3. A new worker ends the retries of one that was seen refused and still is, if both have the same kind and group.
    Schedulers must also share a job name. Otherwise a watchdog's old workers would pile up, and later run jobs that
@@ -16,9 +16,8 @@ the application may take it for stopped and set it up again, and cannot know whe
 
 import logging
 import weakref
-from dataclasses import dataclass, field
 
-from politics.runtime.life_cycle import LifeCycle, started_life_cycles, stop_life_cycles
+from politics.runtime.life_cycle import LifeCycle, WorkerSetup, started_life_cycles, stop_life_cycles
 
 log = logging.getLogger("politics")
 
@@ -26,17 +25,6 @@ MAX_LOGIN_SECONDS = 60.0
 """The longest wait for a refused life cycle to end. The store's timeouts normally end its last login much sooner."""
 
 _warned_of_changes = weakref.WeakSet[LifeCycle]()
-
-
-@dataclass(frozen=True)
-class Setup:
-    """The job and the settings with which a worker is started."""
-
-    work: object
-    """The job that was passed to `start` or `process`, if any."""
-    settings: dict[str, object] = field(repr=False)  # a store's URL may contain a password
-    job_names: frozenset[str] = frozenset()
-    """The lease names of a scheduler's jobs. Empty for other workers."""
 
 
 def end_retries(life_cycle: LifeCycle | None) -> None:
@@ -74,7 +62,7 @@ def warn_of_pending_changes(life_cycle: LifeCycle) -> None:
         log.warning(message, life_cycle.group, life_cycle.kind)
 
 
-def needs_restart(previous: LifeCycle, setup: Setup, *, unattended: bool) -> bool:
+def needs_restart(previous: LifeCycle, setup: WorkerSetup, *, unattended: bool) -> bool:
     """Return whether a start must replace a life cycle that has recovered (rule 4). Call `end_retries` first."""
     if not may_be_changed(previous) or previous.is_inside():  # a job cannot wait for its own end
         return False

@@ -225,16 +225,19 @@ def _warn_if_class_redefined(worker: Any) -> None:
 
     Streamlit reruns its script on every click, and people rerun notebook cells. The old worker keeps winning elections.
     """
-    from politics.runtime.daemon import is_running  # deferred, because that module imports this one
-
     cls = type(worker)
     identity = attrgetter("__class__.__module__", "__class__.__qualname__", "group")
     started = [ref() for ref in _started.valuerefs()]  # `values()` fails if another thread starts a worker
-    others = [other for other in started if other and type(other) is not cls and is_running(other)]
+    others = [other for other in started if other and type(other) is not cls and _is_in_elections(other)]
     if any(identity(other) == identity(worker) for other in others):
         message = "%s: an earlier %s is still running; call stop() before redefining the class"
         log.warning(message, worker.group, cls.__name__)
     _started[id(worker)] = worker
+
+
+def _is_in_elections(worker: Any) -> bool:
+    life_cycle = worker._politics_life_cycle  # reading `running` would have a side effect: see `refusals.py`
+    return life_cycle is not None and life_cycle.alive and not life_cycle.refused
 
 
 def trim_traceback(error: E) -> E:
