@@ -10,8 +10,9 @@ Nothing in this module is public.
 
 import contextlib
 import threading
+import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TypeVar
 
 from election.clock import uptime
@@ -20,6 +21,7 @@ from election.retries import REFUSAL_PAUSES_SECONDS
 
 COMMAND_WAIT_SECONDS = 30.0
 """How long a one-shot command's threads wait for its first login, which includes the calls of a provider."""
+POLL_SECONDS = 0.005
 
 C = TypeVar("C")
 L = TypeVar("L")
@@ -28,7 +30,10 @@ L = TypeVar("L")
 @dataclass
 class _Attempt:
     deadline: float
-    ended: threading.Event = field(default_factory=threading.Event)
+    has_ended: bool = False
+
+    def is_worth_waiting_for(self) -> bool:
+        return not self.has_ended and uptime() < self.deadline
 
 
 class _OneGoesFirst:
@@ -43,15 +48,15 @@ class _OneGoesFirst:
         """Enter once the attempt that is in progress has ended, or is `seconds` old."""
         own = _Attempt(deadline=uptime() + seconds)
         with self._lock:
-            if self._first is None or self._first.ended.is_set() or self._first.deadline <= uptime():
+            if self._first is None or not self._first.is_worth_waiting_for():
                 self._first = own
             first = self._first
         try:
-            if first is not own:
-                first.ended.wait(max(0.0, first.deadline - uptime()))
+            while first is not own and first.is_worth_waiting_for():
+                time.sleep(POLL_SECONDS)  # gevent's events cannot be shared with the backup renewer's real thread
             yield
         finally:
-            own.ended.set()
+            own.has_ended = True
 
 
 class LoginRejected(Exception):

@@ -22,7 +22,8 @@ responds.set()
 user = __name__
 
 def password():
-    responds.wait()
+    if not responds.is_set():  # under gevent, only one thread may wait for an event
+        responds.wait()
     return Path(__file__).with_suffix(".secret").read_text()
 
 def wrong_token():
