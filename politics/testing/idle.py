@@ -11,10 +11,10 @@ Idle workers poll and renew several times a second, so a simulated day would tak
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from election.errors import BadRecord
-from election.record import decode
-from election.register import Cell
+from election.record import State, decode
 from election.renewer import LeaseRenewer, running_renewers
 from election.testing import FaultyStore
 from politics.runtime.life_cycle import started_life_cycles
@@ -29,6 +29,8 @@ BUSY_CHECK_SECONDS = 1.0
 """How often to check whether busy workers have become idle."""
 QUIET_PERIODS = 1.5
 """How long the store must have seen only renewals before a jump. A failover or a bid takes a little over one period."""
+QUIET_PERIODS_WITHOUT_LEADER = 0.5
+"""The same while no lease is held, as between a scheduler's runs. Every worker has polled by then."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +60,13 @@ class Lull:
         return (self.seconds - self.lead_in) // self.period * self.period
 
 
+class Contents(NamedTuple):
+    """What the store holds, apart from what a renewal changes."""
+
+    cells: dict[str, object]
+    has_leader: bool
+
+
 class IdleTime:
     """Watches the workers during one `fast_forward`. The test may have disturbed them just before it.
 
@@ -74,7 +83,7 @@ class IdleTime:
         self._has_faults = has_faults
         self._until = until
         self._check_at = clock.now()
-        self._contents: dict[str, object] | None = None
+        self._contents: Contents | None = None
         """What the store held at the last check, if the workers were idle then."""
 
     def skip(self) -> None:
@@ -90,10 +99,11 @@ class IdleTime:
             self._check_at = now + BUSY_CHECK_SECONDS
             return
 
-        contents = {name: _without_renewals(name, cell) for name, cell in self._store.cells.items()}
+        contents = _read_contents(self._store)
         if contents != earlier_contents:
             self._contents = contents
-            self._check_at = now + QUIET_PERIODS * lull.period
+            quiet_periods = QUIET_PERIODS if contents.has_leader else QUIET_PERIODS_WITHOUT_LEADER
+            self._check_at = now + quiet_periods * lull.period
             return
 
         self._jump(lull)
@@ -140,13 +150,18 @@ def _common_period(ttls: list[float]) -> int:
     return math.lcm(1000, *(round(ttl * 1000) for ttl in ttls)) // 1000
 
 
-def _without_renewals(name: str, cell: Cell) -> object:
-    """Return the part of a cell that a renewal does not change."""
-    try:
-        record = decode(name, cell.data)
-    except BadRecord:  # a run history, for example
-        return cell.data
-    return record.fence, record.state, record.note, record.orders
+def _read_contents(store: FaultyStore) -> Contents:
+    cells = dict[str, object]()
+    has_leader = False
+    for name, cell in store.cells.items():
+        try:
+            record = decode(name, cell.data)
+        except BadRecord:  # a run history, for example
+            cells[name] = cell.data
+        else:
+            cells[name] = (record.fence, record.state, record.note, record.orders)
+            has_leader |= record.state is State.HELD
+    return Contents(cells, has_leader)
 
 
 def _has_custom_eligible(worker: object) -> bool:
