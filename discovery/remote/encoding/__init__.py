@@ -67,6 +67,7 @@ T = TypeVar("T")
 
 _STATE = "__state__"  # the key of a record's state among its decoded fields, see `_pack_record`
 _JSON_SCALARS = {str, float, bool, type(None)}  # JSON has these types
+# The classes that can themselves be sent, as in a tuple template, by name.
 _TYPES: dict[str, type] = {
     value_type.__name__: value_type
     for value_type in (
@@ -83,11 +84,21 @@ def _prepared_encoder() -> Callable[[Any], str]:
     `json.dumps` builds a new encoder per call, which costs more than encoding a short value. `_pack` detects cycles,
     so the encoder skips that check.
     """
-    prepare = getattr(json.encoder, "c_make_encoder", None)
+    prepare = getattr(json.encoder, "c_make_encoder", None)  # undocumented, and missing without the C accelerator
     if prepare is None:
         return json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
-    write = prepare(None, None, json.encoder.encode_basestring_ascii, None, ":", ",", False, False, True)
-    return lambda packed: "".join(write(packed, 0))
+    write = prepare(
+        None,  # markers, for the check for cycles
+        None,  # default
+        json.encoder.encode_basestring_ascii,
+        None,  # indent
+        ":",
+        ",",
+        False,  # sort_keys
+        False,  # skipkeys
+        True,  # allow_nan
+    )
+    return lambda packed: "".join(write(packed, 0))  # 0 is the indentation level
 
 
 _encode = _prepared_encoder()
@@ -111,9 +122,9 @@ class Codec:
 
         def untag(tagged: list[tuple[str, Any]]) -> Any:
             ((tag, body),) = tagged
-            if tag == "t" and type(body) is list:
+            if tag == "t" and type(body) is list:  # fast path
                 return tuple(body)
-            if tag == "r":
+            if tag == "r":  # a reference
                 return resolve(text_of(body))
             value_type, unpack = unpackers[tag]
             if type(body) is not value_type:
@@ -164,9 +175,8 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
     if value_type is int:
         return value if -(2**63) <= value < 2**63 else {"i": _hex(value)}
     if depth > MAX_DEPTH:
-        raise CannotTravel(
-            f"A {value_type.__name__} is circular or nested more than {MAX_DEPTH} deep"
-        ) from RecursionError()
+        message = f"A {value_type.__name__} is circular or nested more than {MAX_DEPTH} deep"
+        raise CannotTravel(message) from RecursionError()  # `state_of` recognizes this cause
     depth += 1
     if value_type is tuple:
         return {"t": [item if type(item) in _JSON_SCALARS else _pack(item, refer, depth) for item in value]}
@@ -174,8 +184,9 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
         return [item if type(item) in _JSON_SCALARS else _pack(item, refer, depth) for item in value]
     if value_type is dict:
         return {"d": [_pack(item, refer, depth) for pair in value.items() for item in pair]}
-    if found := deconstruct(value):
-        return {"o": _pack([*found], refer, depth)}
+    name_and_fields = deconstruct(value)
+    if name_and_fields:
+        return {"o": _pack([*name_and_fields], refer, depth)}
     if value_type is Unknown:
         state = {name: _pack(item, refer, depth + 2) for name, item in value._state.items()}
         return _pack_record(value.class_name, _pack(value.fields, refer, depth + 1), state)
@@ -186,8 +197,9 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
 
 
 def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
-    if plain := ROWS.get((type(value).__module__, type(value).__qualname__)):
-        return _pack(plain(value), refer, depth)
+    to_plain_data = ROWS.get((type(value).__module__, type(value).__qualname__))
+    if to_plain_data:
+        return _pack(to_plain_data(value), refer, depth)
     address = refer(value)
     if address is not None:
         return {"r": address}
@@ -202,7 +214,9 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
         state = {}
         if not isinstance(value, enum.Enum):
             state = state_of(
-                value, lambda item: _pack(item, refer, depth + 1), lambda cls: class_name(cls) in registered_classes
+                value,
+                pack=lambda item: _pack(item, refer, depth + 1),
+                is_registered=lambda cls: class_name(cls) in registered_classes,
             )
         return _pack_record(class_name(type(value)), fields, state)
     raise CannotTravel(
@@ -220,21 +234,29 @@ def _pack_record(name: str, fields: dict[str, list[Any]], state: dict[str, Any])
     """
     items = fields["d"]
     if state:
-        items = [items[0] if items else _STATE, {"d": [part for pair in state.items() for part in pair]}, *items]
+        state_key = items[0] if items else _STATE
+        packed_state = {"d": [part for pair in state.items() for part in pair]}
+        items = [state_key, packed_state, *items]
     return {"o": [name, {"d": items}]}
 
 
 def _unpack_dict(body: list[Any]) -> dict[Any, Any]:
-    if len(body) > 2 and type(body[0]) is str and type(body[1]) is dict and body[0] == body[2]:
+    """Decode `[key, value, key, value, ...]`. A repeated first key marks a record's state: see `_pack_record`."""
+    if not body:
+        return {}
+    starts_with_state = len(body) > 2 and type(body[0]) is str and type(body[1]) is dict and body[0] == body[2]
+    if starts_with_state:
         body[0] = _STATE
-    return dict(zip(check_collisions(body[::2]), body[1::2], strict=True)) if body else {}
+    keys = check_collisions(body[::2])
+    return dict(zip(keys, body[1::2], strict=True))
 
 
 def _conversion_hint(value: Any) -> str:
     """Return a hint on converting an unsupported value to plain data, to append to an error message."""
-    if isinstance(value, enum.Enum) or (isinstance(value, tuple) and hasattr(value, "_fields")):
-        plain = "" if isinstance(value, enum.Enum) else "send tuple(…) of it, or "
-        return f"; {plain}decorate {type(value).__qualname__} with by_value on both sides"
+    if isinstance(value, enum.Enum):
+        return f"; decorate {type(value).__qualname__} with by_value on both sides"
+    if isinstance(value, tuple) and hasattr(value, "_fields"):
+        return f"; send tuple(…) of it, or decorate {type(value).__qualname__} with by_value on both sides"
     if type(value).__name__ == "DataFrame":
         return "; send its rows as a list of dictionaries"
     if hasattr(type(value), "tolist"):  # list() of a matrix or tensor is a list of arrays
@@ -245,7 +267,11 @@ def _conversion_hint(value: Any) -> str:
         return "; send its key, and load it in the receiver"
     if callable(getattr(type(value), "keys", None)):
         return "; send dict(…) of it"
-    forms = {
+    return _conversion_hint_by_base_class(value)
+
+
+def _conversion_hint_by_base_class(value: Any) -> str:
+    converters = {
         tuple: "tuple",
         set: "set",
         str: "str",
@@ -254,7 +280,10 @@ def _conversion_hint(value: Any) -> str:
         os.PathLike: "os.fspath",
         Iterable: "list",
     }
-    return next((f"; send {forms[value_type]}(…) of it" for value_type in forms if isinstance(value, value_type)), "")
+    for base_class, converter in converters.items():
+        if isinstance(value, base_class):
+            return f"; send {converter}(…) of it"
+    return ""
 
 
 def _unpack_object(body: list[Any], drops_unknown_fields: bool = False) -> Any:
@@ -276,6 +305,7 @@ def _unpack_object(body: list[Any], drops_unknown_fields: bool = False) -> Any:
         if drops_unknown_fields and has_validators(cls):
             _warn_of_dropped_fields(cls, ignored_fields(instance, fields))
         return instance
+    # The sender's class has fields that ours lacks.
     if not drops_unknown_fields:
         names = ", ".join(map(repr, unknown))
         raise BadMessage(f"The receiver's {name} has no field {names:.200}. Deploy the newer class there first")
@@ -288,7 +318,10 @@ def _unpack_object(body: list[Any], drops_unknown_fields: bool = False) -> Any:
 
 
 def _warn_of_dropped_fields(cls: type, dropped: list[str]) -> None:
-    """They are not kept for sending back, because a provider with the older class would refuse the object."""
+    """Log one warning per class.
+
+    The fields are not kept for sending back, because a provider with the older class would refuse the object.
+    """
     if dropped and cls not in _outdated_classes:
         _outdated_classes.add(cls)
         log.warning(
@@ -348,7 +381,8 @@ def _pack_pattern(pattern: re.Pattern[Any] | ForeignPattern) -> list[Any]:
 
 
 def _unpack_pattern(body: list[Any]) -> ForeignPattern:
-    text, flags = parts(body, bytes if type(body[0]) is bytes else str, int)
+    text_type = bytes if type(body[0]) is bytes else str
+    text, flags = parts(body, text_type, int)
     if len(text) > MAX_PATTERN:
         raise BadMessage(f"A regular expression has more than {MAX_PATTERN} characters")
     return ForeignPattern(text, flags)

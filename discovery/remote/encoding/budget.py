@@ -29,7 +29,8 @@ MAX_INT = 10**MAX_DIGITS - 1
 """Size limits for `Decimal` and `int`. Python refuses to print longer ints, and comparing an int with a `Decimal` takes
 quadratic time."""
 
-MAX_COLLISIONS, MAX_COLLISION_LEVELS = 16, 3
+MAX_COLLISIONS = 16
+MAX_COLLISION_LEVELS = 3
 """Limits for set members with colliding hashes: average comparisons per member (weighted by size), and nesting levels
 of such sets. Some collisions are legitimate: `hash(-1) == hash(-2)`."""
 
@@ -37,7 +38,10 @@ _SCALARS = {str, int, float, bool, type(None), bytes}
 _LISTS = {list, tuple}
 _SMALL_INT = 2**53
 """Ints below this have at most 16 digits and compare as fast as floats."""
+_DIGITS_PER_SIZE_UNIT = 16
+"""A longer number weighs as much as several scalars."""
 _STRINGS = re.compile(rb'"(?:[^"\\]++|\\.)*+"?')
+"""Matches a JSON string, even an unterminated one, without backtracking."""
 
 
 def count_containers(data: bytes | bytearray) -> int:
@@ -49,8 +53,12 @@ def too_deep(value: Any) -> bool:
     """Return whether a value is nested more than `MAX_DEPTH` deep."""
     level = [value]
     for _ in range(MAX_DEPTH + 2):
-        child = [item if type(item) in _LISTS else children(item) for item in level if type(item) not in _SCALARS]
-        level = list(chain.from_iterable(child))
+        contents = [
+            item if type(item) in _LISTS else children(item)  # the same as `children(item)`, but faster
+            for item in level
+            if type(item) not in _SCALARS
+        ]
+        level = list(chain.from_iterable(contents))
         if not level:
             return False
     return True
@@ -90,26 +98,35 @@ def _cost(value: Any) -> tuple[int, int, int]:
     This takes linear time, because `check_collisions` has already rejected more deeply nested sets.
     """
     if isinstance(value, int | decimal.Decimal):
-        digits = len(str(value)) if isinstance(value, decimal.Decimal) else value.bit_length() * 3 // 10
-        return 1 + digits // 16, 1 + (digits // 16) ** 2 // 10, 0  # comparing with a Decimal converts the int
+        extra_size = _count_digits(value) // _DIGITS_PER_SIZE_UNIT
+        extra_cost = extra_size**2 // 10  # comparing an int with a Decimal converts it, in quadratic time
+        return 1 + extra_size, 1 + extra_cost, 0
     size = 1
     cost = 1
     levels = 0
     for child in children(value):
         child_type = type(child)
-        if child_type in _SCALARS and (child_type is not int or -_SMALL_INT < child < _SMALL_INT):
-            size = size + 1
-            cost = cost + 1
+        is_large_int = child_type is int and not -_SMALL_INT < child < _SMALL_INT
+        if child_type in _SCALARS and not is_large_int:
+            size += 1
+            cost += 1
             continue
         child_size, child_cost, child_levels = _cost(child)
-        size = size + child_size
-        cost = cost + child_cost
+        size += child_size
+        cost += child_cost
         levels = max(levels, child_levels)
     if isinstance(value, set | frozenset | dict):
         _, comparisons, child_levels = _collision_cost(value, [hash(member) for member in value])
-        cost = cost + comparisons
+        cost += comparisons
         levels = max(levels, child_levels)
     return size, cost, levels
+
+
+def _count_digits(number: int | decimal.Decimal) -> int:
+    """Return about how many decimal digits a number has, in linear time."""
+    if isinstance(number, decimal.Decimal):
+        return len(str(number))
+    return number.bit_length() * 3 // 10  # log10(2) is about 0.3
 
 
 if TYPE_CHECKING:

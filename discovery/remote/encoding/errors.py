@@ -4,6 +4,7 @@ Built-in exceptions, `discovery.errors` and classes registered with `by_value` a
 as a `RemoteError` with the original name and message.
 """
 
+import builtins
 import contextlib
 import os
 import traceback
@@ -20,7 +21,7 @@ __all__ = ["pack_error", "unpack_error"]
 
 _ERRORS: dict[str, type[Exception]] = {
     f"{error_class.__module__}.{error_class.__qualname__}": error_class
-    for error_class in [*vars(__import__("builtins")).values(), *vars(errors).values()]
+    for error_class in [*vars(builtins).values(), *vars(errors).values()]
     if isinstance(error_class, type) and issubclass(error_class, Exception) and not issubclass(error_class, SyntaxError)
 }  # SyntaxError is excluded: printing one draws a sender-controlled number of carets
 _ATTRIBUTES: dict[str, type] = {
@@ -30,6 +31,10 @@ _ATTRIBUTES: dict[str, type] = {
     "remote_traceback": str,
     "_unknown_id": str,
 }
+"""The attributes of `discovery.errors` that are sent, with the type that a received value must have."""
+
+_MAX_TRACEBACK_FRAMES = 20
+_MAX_TRACEBACK_CHARACTERS = 20_000
 
 
 def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
@@ -47,7 +52,8 @@ def pack_error(error: BaseException, pack: Callable[[Any], Any]) -> list[Any]:
             try:
                 attributes += [attribute, pack(value)]
             except CannotTravel:
-                trace += f"The attribute {attribute!r} ({type(value).__name__}) could not be sent.\n" if trace else ""
+                if trace:
+                    trace += f"The attribute {attribute!r} ({type(value).__name__}) could not be sent.\n"
     args = [_pack_or_repr(value, pack) for value in arguments_of(error)]
     return [name, str(error), [args, {"d": attributes}], trace]
 
@@ -68,14 +74,15 @@ def _format_traceback(error: BaseException) -> str:
     """Format the tail of an exception's traceback and its causes, without local directory names."""
     if error.__traceback__ is None:
         return ""
-    summary = traceback.TracebackException.from_exception(error, limit=-20)
+    summary = traceback.TracebackException.from_exception(error, limit=-_MAX_TRACEBACK_FRAMES)
     pending = [summary]
     while pending:
         part = pending.pop()
         for frame in part.stack:
             frame.filename = os.path.basename(frame.filename)
-        pending += [item for item in (part.__cause__, part.__context__, *(part.exceptions or ())) if item]
-    return "".join(summary.format())[-20_000:]
+        group_members = part.exceptions or ()
+        pending += [linked for linked in (part.__cause__, part.__context__, *group_members) if linked]
+    return "".join(summary.format())[-_MAX_TRACEBACK_CHARACTERS:]
 
 
 def unpack_error(body: list[Any]) -> Exception:
@@ -85,11 +92,8 @@ def unpack_error(body: list[Any]) -> Exception:
     if text_of(trace):
         error.add_note(f"Remote traceback:\n{trace.rstrip()}")
     module, _, qualname = name.partition(".")
-    if (
-        type(error) is RemoteError
-        and module == "__main__"
-        and qualname in {item.__qualname__ for item in registered_classes.values()}
-    ):
+    is_unknown_script_class = type(error) is RemoteError and module == "__main__"
+    if is_unknown_script_class and qualname in {cls.__qualname__ for cls in registered_classes.values()}:
         error.add_note(f'To catch it as {qualname}, give the class a name on both sides: @by_value(name="...")')
     return error
 
@@ -115,7 +119,7 @@ def _rebuild(name: str, payload: Any) -> Exception | None:
 def _restore_attribute(error: Exception, name: str, attribute: str, value: Any) -> None:
     """Set a received attribute, unless it could change how the error is handled or printed."""
     if not _has_custom_attributes(name):
-        if isinstance(value, _ATTRIBUTES.get(attribute, ())):
+        if attribute in _ATTRIBUTES and isinstance(value, _ATTRIBUTES[attribute]):
             vars(error)[attribute] = value
     elif attribute == "__notes__":
         if type(value) is list and all(type(note) is str for note in value):

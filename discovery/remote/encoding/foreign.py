@@ -30,8 +30,19 @@ IP = (
 
 
 def _range_fields(value: Any) -> Fields:
-    bounds = ("[" if value.lower_inc else "(") + ("]" if value.upper_inc else ")")
-    return {"lower": value.lower, "upper": value.upper, "bounds": bounds, "empty": value.isempty}
+    opening = "[" if value.lower_inc else "("
+    closing = "]" if value.upper_inc else ")"
+    return {"lower": value.lower, "upper": value.upper, "bounds": opening + closing, "empty": value.isempty}
+
+
+def _asyncpg_range_fields(value: Any) -> Fields:
+    return {
+        "lower": value.lower,
+        "upper": value.upper,
+        "lower_inc": value.lower_inc,
+        "upper_inc": value.upper_inc,
+        "empty": value.isempty,
+    }
 
 
 FOREIGN: dict[tuple[str, str], Callable[[Any], Fields]] = {
@@ -41,9 +52,7 @@ FOREIGN: dict[tuple[str, str], Callable[[Any], Fields]] = {
     **{("psycopg2._range", f"{name}Range"): _range_fields for name in ("Numeric", "Date", "DateTime", "DateTimeTZ")},
     ("sqlalchemy.dialects.postgresql.ranges", "Range"): _range_fields,
     ("pg8000.types", "Range"): lambda value: dict(vars(value)),
-    ("asyncpg.types", "Range"): lambda value: (
-        {name: getattr(value, name) for name in ("lower", "upper", "lower_inc", "upper_inc")} | {"empty": value.isempty}
-    ),
+    ("asyncpg.types", "Range"): _asyncpg_range_fields,
 }
 """(module, class name) -> function that returns a value's constructor arguments."""
 
@@ -81,13 +90,17 @@ ROWS: dict[tuple[str, str], Callable[[Any], Any]] = {
 def deconstruct(value: Any) -> tuple[str, Fields] | None:
     """Return `(class name, fields)` for a supported library type, or else None."""
     value_type = type(value)
-    if value_type is datetime.datetime and (zone := _zone_of(value.tzinfo)):
-        offset = datetime.timezone(value.utcoffset())
-        return "datetime.datetime", {"at": value.replace(tzinfo=offset), "zone": zone}
+    if value_type is datetime.datetime:
+        zone = _zone_of(value.tzinfo)
+        if zone:
+            offset = datetime.timezone(value.utcoffset())
+            return "datetime.datetime", {"at": value.replace(tzinfo=offset), "zone": zone}
     if value_type is _PATH:
         return "pathlib.Path", {"path": str(value)}
     get_fields = FOREIGN.get((value_type.__module__, value_type.__qualname__))
-    return (f"{value_type.__module__}.{value_type.__qualname__}", get_fields(value)) if get_fields else None
+    if get_fields is None:
+        return None
+    return f"{value_type.__module__}.{value_type.__qualname__}", get_fields(value)
 
 
 def _zone_of(tzinfo: datetime.tzinfo | None) -> str | None:
@@ -104,8 +117,10 @@ def reconstruct(name: str, fields: Fields) -> Any:
     if name == "pathlib.Path":
         return _path(**fields)
     module, _, qualname = name.rpartition(".")
-    constructor = getattr(sys.modules.get(module), qualname, None) if (module, qualname) in FOREIGN else None
-    return constructor and constructor(**fields)
+    if (module, qualname) not in FOREIGN:
+        return None
+    constructor = getattr(sys.modules.get(module), qualname, None)
+    return None if constructor is None else constructor(**fields)
 
 
 def _path(path: str) -> Path:

@@ -35,7 +35,9 @@ def can_skip_validators(cls: Any, fields: dict[str, Any], state: dict[str, Any])
         return False
     declared = _declared(cls).keys()
     allows_extra = is_model(cls) and cls.model_config.get("extra") == "allow"
-    return declared <= {*fields, *state} and (allows_extra or fields.keys() <= declared)
+    if not declared <= {*fields, *state}:  # the sender's class lacks one of our fields
+        return False
+    return allows_extra or fields.keys() <= declared
 
 
 def ignored_fields(instance: Any, fields: dict[str, Any]) -> list[str]:
@@ -60,14 +62,17 @@ def without_validators(cls: Any, fields: dict[str, Any], arguments: dict[str, An
     """
     for name, adapter in _type_checks(cls).items():
         if name in fields and not _is_default(fields[name], _declared(cls)[name].default):
-            wrapped = (fields[name],)
-            if adapter.validate_python(wrapped) != wrapped:
+            wrapped = (fields[name],)  # see `_type_checks`
+            if adapter.validate_python(wrapped) != wrapped:  # pydantic had to coerce the value
                 raise ValueError(f"{cls.__name__}.{name} does not have its declared type")
     return cls.model_construct(**arguments) if is_model(cls) else object.__new__(cls)
 
 
 def restore_bookkeeping(model: Any, fields: dict[str, Any], fields_set: Any) -> None:
-    """Restore a model's extra fields, and its `model_fields_set` if the sender provided that."""
+    """Restore a model's extra fields, and its `model_fields_set` if the sender provided that.
+
+    pydantic has no setter for either, so this writes the attributes behind them, as its own `model_construct` does.
+    """
     declared = _declared(type(model))
     if model.__pydantic_extra__ is not None:
         extra = {name: value for name, value in fields.items() if name not in declared}
@@ -91,26 +96,42 @@ def _type_checks(cls: Any) -> dict[str, Any]:
 
     Each adapter takes a 1-tuple, because an adapter for a bare model does not accept a config.
     """
-    decorators = cls.__pydantic_decorators__
-    kinds = ("field_validators", "model_validators", "validators", "root_validators")
-    constraints_hold = not any(getattr(decorators, kind) for kind in kinds)  # they apply to a validator's input
-    config = cls.model_config if is_model(cls) else getattr(cls, "__pydantic_config__", None) or {}
-    config = {**config, "defer_build": False}
+    # A constraint such as `max_length` applies to a validator's input, so its output need not satisfy it.
+    checks_constraints = not _has_validator_methods(cls)
+    config = {**_config_of(cls), "defer_build": False}  # we need each adapter's schema at once
     pydantic = sys.modules["pydantic"]
     adapters = {}
     for name, field in _declared(cls).items():
-        hint: Any = Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
-        bare: Any = field.annotation
+        bare_type: Any = field.annotation
+        constrained_type: Any = Annotated[(bare_type, *field.metadata)] if field.metadata else bare_type
         with contextlib.suppress(pydantic.PydanticUserError):  # a type such as Self is only valid within its model
-            adapter = pydantic.TypeAdapter(tuple[hint], config=config)
-            if not _converts(adapter.core_schema):
-                adapters[name] = adapter if constraints_hold else pydantic.TypeAdapter(tuple[bare], config=config)
+            adapter = pydantic.TypeAdapter(tuple[constrained_type], config=config)
+            if _converts(adapter.core_schema):
+                continue
+            if not checks_constraints:
+                adapter = pydantic.TypeAdapter(tuple[bare_type], config=config)
+            adapters[name] = adapter
     return adapters
+
+
+def _has_validator_methods(cls: Any) -> bool:
+    """Return whether a class uses `@field_validator` or the like. Only `__pydantic_decorators__` lists those."""
+    kinds = ("field_validators", "model_validators", "validators", "root_validators")
+    return any(getattr(cls.__pydantic_decorators__, kind) for kind in kinds)
+
+
+def _config_of(cls: Any) -> Any:
+    """Return the `ConfigDict` of a pydantic model or dataclass."""
+    if is_model(cls):
+        return cls.model_config
+    return getattr(cls, "__pydantic_config__", None) or {}
 
 
 def _converts(schema: Any) -> bool:
     """Return whether a pydantic core schema calls a function or parses JSON."""
     if isinstance(schema, dict):
         kind = schema.get("type")
-        return (isinstance(kind, str) and kind.startswith(("function-", "json"))) or _converts(list(schema.values()))
+        if isinstance(kind, str) and kind.startswith(("function-", "json")):
+            return True
+        return _converts(list(schema.values()))
     return isinstance(schema, list | tuple) and any(map(_converts, schema))

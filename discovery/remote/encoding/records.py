@@ -29,7 +29,9 @@ def arguments_of(cls: Any) -> dict[str, str]:
         return {item.name: item.name for item in dataclasses.fields(cls) if item.init}
     if hasattr(cls, "__attrs_attrs__"):
         return {item.alias: item.name for item in cls.__attrs_attrs__ if item.init}
-    return {name: name for name in (cls.model_fields if is_model(cls) else getattr(cls, "_fields", ()))}
+    if is_model(cls):
+        return {name: name for name in cls.model_fields}
+    return {name: name for name in getattr(cls, "_fields", ())}  # a named tuple
 
 
 def fields_of(value: Any) -> dict[str, Any]:
@@ -53,7 +55,10 @@ def construct(cls: type, fields: dict[str, Any]) -> Any:
 
 def _first_alias(alias: Any) -> str | None:
     """Return the first string in a pydantic validation alias, if any."""
-    return next((item for item in getattr(alias, "choices", [alias]) if isinstance(item, str)), None)
+    for choice in getattr(alias, "choices", [alias]):  # only an `AliasChoices` has several
+        if isinstance(choice, str):
+            return choice
+    return None
 
 
 if TYPE_CHECKING:

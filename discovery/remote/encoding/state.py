@@ -37,21 +37,29 @@ def attributes_of(value: Any) -> dict[str, Any]:
     for name, slot in _slots(cls).items():
         with contextlib.suppress(AttributeError):  # unset
             found[name] = slot.__get__(value)
-    found |= getattr(value, "__pydantic_private__", None) or {}
+    found |= getattr(value, "__pydantic_private__", None) or {}  # where a model stores its private attributes
     return {name: attribute for name, attribute in found.items() if name[:2] != "__" and name not in _LIBRARY_INTERNALS}
 
 
 def set_attribute(instance: Any, name: str, value: Any) -> None:
     """Store an attribute without running the class's code. Raise `ValueError` if it would hide a method."""
     cls: type = type(instance)
-    if name in (getattr(cls, "__private_attributes__", None) or ()):
+    pydantic_private_names = getattr(cls, "__private_attributes__", None) or ()
+    if name in pydantic_private_names:
         instance.__pydantic_private__[name] = value
-    elif name in _slots(cls) and name[:2] != "__":
+        return
+    is_special = name[:2] == "__"
+    if name in _slots(cls) and not is_special:
         _slots(cls)[name].__set__(instance, value)
-    elif name[:2] == "__" or (callable(getattr(cls, name, None)) and name not in _declared(cls)):
+    elif is_special or _is_method(cls, name):
         raise ValueError(f"{name!r:.50} is not a data attribute of {cls.__name__}")
     else:
         vars(instance)[name] = value
+
+
+def _is_method(cls: type, name: str) -> bool:
+    """Return whether a class attribute is a method, and not a field whose default is callable."""
+    return callable(getattr(cls, name, None)) and name not in _declared(cls)
 
 
 def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[type], bool]) -> dict[str, Any]:
@@ -75,13 +83,14 @@ def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[ty
         return {}
     state: dict[str, Any] = {}
     complete = True
-    fresh = functools.cache(lambda: _constructed_attributes(value))
+    constructed = functools.cache(lambda: _constructed_attributes(value))  # runs the constructor only if needed
 
     def is_recreated(name: str, attribute: Any) -> bool:
-        return name in fresh() and _equivalent(attribute, fresh()[name])
+        return name in constructed() and _equivalent(attribute, constructed()[name])
 
     for name, attribute in attributes.items():
         value_type = type(attribute)
+        # These would arrive as a `ForeignPattern` or an `Unknown`, so the constructor's own value is better.
         arrives_as_stand_in = value_type is re.Pattern or (has_fields(value_type) and not is_registered(value_type))
         if (arrives_as_stand_in or attribute is value) and is_recreated(name, attribute):
             complete = False
@@ -89,7 +98,7 @@ def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[ty
         try:
             state[name] = pack(attribute)
         except CannotTravel as error:
-            if isinstance(error.__cause__, RecursionError):
+            if isinstance(error.__cause__, RecursionError):  # circular, or nested too deeply
                 raise
             if isinstance(getattr(cls, name, None), functools.cached_property):
                 continue
@@ -138,8 +147,9 @@ def rebuild(
     else:
         instance = construct(cls, _isolated(fields))
     if is_named_tuple(cls):
-        instance = tuple.__new__(cls, [fields.get(name, attribute) for name, attribute in instance._asdict().items()])
-    else:
+        items = [fields.get(name, item) for name, item in instance._asdict().items()]
+        instance = tuple.__new__(cls, items)  # bypasses a custom `__new__`, which would convert the items again
+    else:  # the fields are restored together with the state, below
         arguments = arguments_of(cls)
         state |= {arguments[key]: attribute for key, attribute in fields.items() if key in arguments}
     constructed = attributes_of(instance)
@@ -173,8 +183,14 @@ def unknown_fields(cls: type, fields: dict[str, Any], state: dict[str, Any]) -> 
 
 @functools.lru_cache(maxsize=1000)
 def _slots(cls: type) -> dict[str, MemberDescriptorType]:
-    members = (vars(base).items() for base in reversed(cls.__mro__) if "__slots__" in vars(base))
-    return {name: slot for items in members for name, slot in items if isinstance(slot, MemberDescriptorType)}
+    """Return the slots of a class and its bases, by name."""
+    slots = {}
+    for base in reversed(cls.__mro__):
+        if "__slots__" in vars(base):
+            for name, member in vars(base).items():
+                if isinstance(member, MemberDescriptorType):
+                    slots[name] = member
+    return slots
 
 
 def _declared(cls: type) -> set[str]:
@@ -199,7 +215,8 @@ def _isolated(value: Any, copy_records: bool = True) -> Any:
         return value
     duplicate = copy.copy(value)
     for name, attribute in attributes_of(value).items():
-        if (isolated := _isolated(attribute, copy_records=False)) is not attribute:
+        isolated = _isolated(attribute, copy_records=False)
+        if isolated is not attribute:
             set_attribute(duplicate, name, isolated)
     return duplicate
 
@@ -222,14 +239,19 @@ def _equivalent(ours: Any, theirs: Any, depth: int = 0) -> bool:
     if value_type is dict:
         return _equivalent(list(ours.items()), list(theirs.items()), depth)
     if value_type is list or value_type is tuple:
-        return len(ours) == len(theirs) and all(
-            _equivalent(*pair, depth + 1) for pair in zip(ours, theirs, strict=True)
-        )
+        if len(ours) != len(theirs):
+            return False
+        return all(_equivalent(our, their, depth + 1) for our, their in zip(ours, theirs, strict=True))
     compares_by_identity = inspect.getattr_static(value_type, "__eq__") is vars(object)["__eq__"]
     if not compares_by_identity and not has_fields(value_type) and not inspect.isroutine(ours):
         with contextlib.suppress(ValueError):  # arrays compare element by element
             return bool(ours == theirs)
     try:
-        return _equivalent(ours.__reduce_ex__(4)[1:3], theirs.__reduce_ex__(4)[1:3], depth)
+        return _equivalent(_copyable_content(ours), _copyable_content(theirs), depth)
     except TypeError:  # not copyable, so it has no state that could be sent
         return True
+
+
+def _copyable_content(value: Any) -> Any:
+    """Return the constructor arguments and the state from which `copy.copy` would rebuild a value."""
+    return value.__reduce_ex__(4)[1:3]  # `copy` also uses pickle protocol 4

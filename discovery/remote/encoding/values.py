@@ -25,6 +25,7 @@ __all__ = [
 
 T = TypeVar("T")
 _CONTAINERS = (list, tuple, set, frozenset)
+_MAX_REPR_CHARACTERS = 80
 registered_classes: dict[str, type] = {}
 """Classes registered with `by_value`, by wire name."""
 _custom_names: dict[type, str] = {}
@@ -40,7 +41,8 @@ class Unknown:
     _state: dict[str, Any] = dataclasses.field(default_factory=dict, compare=False, kw_only=True)
 
     def __repr__(self) -> str:
-        return f"<Unknown {self.class_name} {', '.join(f'{k}={v!r}' for k, v in self.fields.items())}>"
+        fields = ", ".join(f"{name}={value!r}" for name, value in self.fields.items())
+        return f"<Unknown {self.class_name} {fields}>"
 
     def __hash__(self) -> int:
         try:
@@ -136,7 +138,9 @@ def goes_by_value(value: Any) -> bool:
 def describe(value: Any) -> str:
     """Return a shortened `repr` and the class name, for error messages."""
     text = repr(value)
-    return f"{text if len(text) <= 80 else text[:77] + '...'} ({class_name(type(value))})"
+    if len(text) > _MAX_REPR_CHARACTERS:
+        text = text[: _MAX_REPR_CHARACTERS - len("...")] + "..."
+    return f"{text} ({class_name(type(value))})"
 
 
 def text_of(value: Any) -> str:
@@ -168,9 +172,11 @@ def children(value: Any) -> Collection[Any]:
         if dataclasses.is_dataclass(value_type):
             return [getattr(value, item.name, None) for item in dataclasses.fields(value_type)]
         return fields_of(value).values()
-    if found := deconstruct(value):
-        return found[1].values()
-    return ()
+    name_and_fields = deconstruct(value)
+    if name_and_fields is None:
+        return ()
+    _, fields = name_and_fields
+    return fields.values()
 
 
 if TYPE_CHECKING:
