@@ -13,6 +13,9 @@ FORM = "remote://HOST:PORT/ID"
 MAX_ADDRESS = 300
 """Maximum length of an address, in characters."""
 
+_MAX_PORT = 65535
+_MAX_SHOWN_CHARACTERS = 80
+
 
 class Address(NamedTuple):
     """The address of a remote object. `str()` formats it as `remote://HOST:PORT/ID`.
@@ -47,24 +50,42 @@ class Address(NamedTuple):
         ):
             raise _invalid_address(text)
         place, _, object_id = text[len(SCHEME) :].partition("/")
-        host, _, digits = place.rpartition(":")
-        if host.startswith("["):
-            host = host[1:-1] if host.endswith("]") and ":" in host else ""
-        elif ":" in host:
-            host = ""
-        port = int(digits) if digits.isascii() and digits.isdecimal() and len(digits) <= 5 else 0
-        if not (host and object_id and 0 < port < 65536) or str(port) != digits or any(c in host for c in "[]@"):
+        written_host, _, port = place.rpartition(":")
+        host = _parse_host(written_host)
+        if not (host and object_id and _is_canonical_port(port)):
             raise _invalid_address(text)
-        return cls(object_id, host, port)
+        return cls(object_id, host, int(port))
 
 
 def parse_advertise(text: str) -> tuple[str, range]:
     """Parse `HOST:PORT` or `HOST:PORT-PORT` into a host ("" if omitted) and a port range, or raise `BadAddress`."""
-    match = re.fullmatch(r"(?:\[([^\s\[\]]+)\]|([^\s\[\]:/]*)):([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
-    ports = range(int(match[3]), int(match[4] or match[3]) + 1) if match else range(0)
-    if not match or not ports or not 0 < ports[0] <= ports[-1] < 65536:
-        raise BadAddress(f"Invalid $POLITICS_ADVERTISE {text!r}. Expected HOST:PORT or HOST:PORT-PORT")
-    return match[1] or match[2], ports
+    host_pattern = r"\[(?P<bracketed>[^\s\[\]]+)\]|(?P<bare>[^\s\[\]:/]*)"
+    ports_pattern = r"(?P<first>[0-9]{1,5})(?:-(?P<last>[0-9]{1,5}))?"
+    match = re.fullmatch(f"(?:{host_pattern}):{ports_pattern}", text)
+    if match:
+        host = match["bracketed"] or match["bare"]
+        first = int(match["first"])
+        last = int(match["last"] or first)
+        if 0 < first <= last <= _MAX_PORT:
+            return host, range(first, last + 1)
+    raise BadAddress(f"Invalid $POLITICS_ADVERTISE {text!r}. Expected HOST:PORT or HOST:PORT-PORT")
+
+
+def _parse_host(text: str) -> str:
+    """Return a host without its brackets, or "" if it is invalid. IPv6 needs brackets, and nothing else has them."""
+    host = text
+    if ":" in text:
+        if not (text.startswith("[") and text.endswith("]")):
+            return ""
+        host = text[1:-1]
+    if "[" in host or "]" in host or "@" in host:
+        return ""
+    return host
+
+
+def _is_canonical_port(text: str) -> bool:
+    is_number = text.isascii() and text.isdecimal()
+    return is_number and not text.startswith("0") and int(text) <= _MAX_PORT
 
 
 def _is_printable_word(text: str) -> bool:
@@ -72,5 +93,9 @@ def _is_printable_word(text: str) -> bool:
 
 
 def _invalid_address(text: object) -> BadAddress:
-    shown = repr(text[:80])[:-1] + "...'" if isinstance(text, str) and len(text) > 80 else repr(text)
+    if isinstance(text, str) and len(text) > _MAX_SHOWN_CHARACTERS:
+        quoted = repr(text[:_MAX_SHOWN_CHARACTERS])
+        shown = quoted[:-1] + "...'"  # the dots go before the closing quote
+    else:
+        shown = repr(text)
     return BadAddress(f"Invalid address {shown}. Expected {FORM}, with at most {MAX_ADDRESS} characters and no spaces")

@@ -24,9 +24,11 @@ class AsyncProxy(Proxy):
         self._within = proxy._within
 
     def __getattr__(self, name: str) -> RemoteMethod:
-        return _AsyncMethod(self, super().__getattr__(name).__name__)
+        method = super().__getattr__(name)  # rejects a private name
+        return _AsyncMethod(self, method.__name__)
 
     async def _call(self, method: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        # `within(async_proxy, ...)` sets the timeout only on the wrapper, but the wrapped proxy makes the call.
         if self._within is not None and self._within != self._proxy._within:
             self._proxy = within(self._proxy, self._within)
         result = await BlockingOperation(lambda: self._proxy._call(method, args, kwargs)).result()
@@ -57,7 +59,10 @@ async def _iterate(stream: RemoteStream) -> AsyncIterator[Any]:
         return stream.next_batch()
 
     try:
-        while (batch := await BlockingOperation(fetch).result()) is not None:
+        while True:
+            batch = await BlockingOperation(fetch).result()
+            if batch is None:
+                return
             for value in batch:
                 yield for_asyncio(value)
     finally:

@@ -51,7 +51,9 @@ class AsyncRunner:
 
     def _submit(self, coroutine: Coroutine[Any, Any, Any]) -> "_Task":
         app_loop = self._app_loop
-        return _Task(coroutine, app_loop if app_loop is not None and app_loop.is_running() else _shared_loop())
+        if app_loop is not None and app_loop.is_running():
+            return _Task(coroutine, app_loop)
+        return _Task(coroutine, _shared_loop())
 
 
 class _Task:
@@ -120,7 +122,7 @@ class _AsyncGeneratorStream(Stream):
 
     def next_batch(self) -> list[Any] | None:
         self._next = self._submit(_next(self._generator))
-        if self._cancelled:
+        if self._cancelled:  # `cancel` may have run on another thread before this task existed
             self._next.cancel()
         value = self._next.result()
         return None if value is _END else [value]

@@ -13,7 +13,7 @@ MIN_KEY_BYTES = 16
 MAX_FALLBACKS = 7
 _LINE_ENDINGS = b"", b"\n", b"\r\n"
 MAX_ACCEPTED_KEYS = (1 + MAX_FALLBACKS) * (1 + len(_LINE_ENDINGS))
-"""The longest that `SharedKey.accepted` can be."""
+"""The maximum length of `SharedKey.accepted`: the key and each fallback, as given and with each line ending."""
 
 
 @dataclass(frozen=True)
@@ -66,8 +66,12 @@ def spellings(*keys: bytes) -> list[bytes]:
 
     Stripping the newline instead would lock out the peers that use the key as it was given to them.
     """
-    stripped = filter(None, (key.rstrip(b"\r\n") for key in keys))
-    return list(dict.fromkeys([*keys, *(key + ending for key in stripped for ending in _LINE_ENDINGS)]))
+    variants = list(keys)
+    for key in keys:
+        stripped = key.rstrip(b"\r\n")
+        if stripped:
+            variants += [stripped + ending for ending in _LINE_ENDINGS]
+    return list(dict.fromkeys(variants))  # without duplicates, in order
 
 
 def configured_key(setting: KeySetting) -> SharedKey | None:
@@ -76,8 +80,10 @@ def configured_key(setting: KeySetting) -> SharedKey | None:
     Raises:
         BadSharedKey: a key or the mode is invalid. An empty key is invalid, so a typo cannot disable protection.
     """
+    if isinstance(setting, SharedKey):
+        return setting
     if setting is not None:
-        return setting if isinstance(setting, SharedKey) else None if setting in ("", b"") else SharedKey(setting)
+        return None if setting in ("", b"") else SharedKey(setting)
     key = os.environ.get("POLITICS_SHARED_KEY")
     mode = read_variable("POLITICS_SHARED_KEY_MODE", "required")
     fallbacks = _configured_fallbacks()

@@ -57,5 +57,6 @@ _current: ContextVar[CancelScope | None] = ContextVar("cancel_scope", default=No
 
 def on_cancel(interrupt: Callable[[], object]) -> None:
     """Call `interrupt`, which must not block, if the task that awaits this thread is canceled."""
-    if scope := _current.get():
+    scope = _current.get()
+    if scope is not None:
         scope.add(interrupt)

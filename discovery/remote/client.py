@@ -223,10 +223,14 @@ class Call:
         self._client = client
         self._address = address
         self._within = total_seconds(within, "within", error=BadTime) if within else client.timeout
-        self.held = self._cancelled = self._sent = self._done = False
-        self._value: Any = None
+        self.held = False
+        self._cancelled = False
+        self._sent = False  # the call, or later its confirmation, has been sent, so it may have taken effect
+        self._done = False  # the connection is back in the pool
+        self._value: Any = None  # the held result
         self._lock = threading.Lock()  # keeps `cancel` from aborting a connection that another call has reused
-        self._connection = client._local.connection = client._pool.acquire(address, self._within)
+        self._connection = client._pool.acquire(address, self._within)
+        client._local.connection = self._connection  # for `Client.refer`, which the codec calls
         try:
             request = client._codec.dumps([address.object_id, method, list(args), dict(kwargs or {})])
         except BaseException:
@@ -302,12 +306,14 @@ class Call:
             raise exc
         if self._cancelled:
             raise RequestCanceled(f"The call to {self._address.place} was canceled") from None
-        timed_out = isinstance(exc, TimeoutError)
-        if not timed_out:  # a slow server may still be healthy
+        error_class: type[ConnectionLost]
+        if isinstance(exc, TimeoutError):  # a slow server may still be healthy, so it is not reported as lost
+            error_class = CallTimeout
+            text = f"No response from {self._address.place} in {self._within} s"
+        else:
             self._client._on_lost(self._address)
-        place = self._address.place
-        text = f"No response from {place} in {self._within} s" if timed_out else f"Connection to {place} lost: {exc}"
-        error_class = CallTimeout if timed_out else ConnectionLost
+            error_class = ConnectionLost
+            text = f"Connection to {self._address.place} lost: {exc}"
         raise error_class(text, maybe_executed=self._sent, value=self._value)._of(self._address) from exc
 
 
@@ -321,7 +327,8 @@ class RemoteStream:
         self._client = client
         self._address = address
         self._connection = connection
-        self._requested = self._closed = False
+        self._requested = False  # the next batch has been requested, and has not arrived yet
+        self._closed = False
         self._buffer = list[Any]()  # unread values of the current batch, in reverse order
 
     def next_batch(self, timeout: Duration | None = None) -> Any:
@@ -349,7 +356,7 @@ class RemoteStream:
             raise
         except OSError as exc:
             self._connection.close()
-            if self._closed:
+            if self._closed:  # another thread called `close` during the wait
                 return None
             raise ConnectionLost(f"Connection to {self._address.place} lost: {exc}")._of(self._address) from exc
         self._requested = False

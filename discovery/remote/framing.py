@@ -19,6 +19,7 @@ STALL_TIMEOUT_SECONDS = 30.0
 MIN_BYTES_PER_SECOND = 10_000
 """The server disconnects clients that send or receive more slowly than this."""
 
+_MIN_TIMEOUT_SECONDS = 0.001  # 0 would make the socket non-blocking
 _SELECTOR = getattr(selectors, "PollSelector", selectors.SelectSelector)  # Windows has no poll
 
 _SOCKET_OPTIONS = [
@@ -48,7 +49,8 @@ class MessageSocket:
     def __init__(self, sock: socket.socket, role: Role, limit: int = MAX_MESSAGE) -> None:
         self.sock = sock
         self.protocol = Protocol(role, limit)
-        self.peer_closed = self._aborted = False  # which side has closed the connection
+        self.peer_closed = False
+        self._aborted = False  # this side has shut down the connection
         self.in_call = False  # on a server: a call has arrived, and its response is not completely sent
         self.call_id: object = None  # on a server: identifies the call that is being handled, if any
         self.forwarded = False  # on a client: the server proved that it listens at another address than we dialed
@@ -97,13 +99,16 @@ class MessageSocket:
         while True:
             wait = STALL_TIMEOUT_SECONDS if protocol.partial else timeout
             if end != inf:
-                wait = min(whole if wait is None else wait, max(end - uptime(), 0.001))  # 0 would make it non-blocking
+                if wait is None:
+                    wait = whole
+                remaining = max(end - uptime(), _MIN_TIMEOUT_SECONDS)
+                wait = min(wait, remaining)
             if wait != self._timeout:
                 self._set_timeout(wait)
             try:
                 data = self.sock.recv(protocol.wanted)
             except TimeoutError as exc:
-                if exc.errno is None:
+                if exc.errno is None:  # the timeout that we set
                     raise
                 raise ConnectionResetError(f"the peer is unreachable: {exc}") from exc  # the kernel's own timeout
             if not data:

@@ -94,13 +94,15 @@ class ConnectionHandler:
         """Greet and authenticate the client, and return its first call. Raises `PermissionError` to reject it."""
         if key is None:
             self._connection.send(Kind.GREETING)
-        elif unauthenticated := authenticate_client(self._connection, key, HANDSHAKE_TIMEOUT_SECONDS):
-            if not key.required:
-                return unauthenticated.body
-            error = PermissionError("This server requires a shared key. Set POLITICS_SHARED_KEY")
-            self._connection.send(Kind.ERROR, self._encode_error(error))
-            raise PermissionError("it has no shared key")
-        return self._connection.receive().body
+            return self._connection.receive().body
+        unauthenticated_call = authenticate_client(self._connection, key, HANDSHAKE_TIMEOUT_SECONDS)
+        if unauthenticated_call is None:
+            return self._connection.receive().body
+        if not key.required:
+            return unauthenticated_call.body
+        error = PermissionError("This server requires a shared key. Set POLITICS_SHARED_KEY")
+        self._connection.send(Kind.ERROR, self._encode_error(error))
+        raise PermissionError("it has no shared key")
 
     def _handle_call(self, request: bytes | bytearray) -> None:
         kind = Kind.RESULT
@@ -137,8 +139,9 @@ class ConnectionHandler:
         except BaseException as exc:
             self._call.log_error(exc)
             raise
-        if name in ("__call__", "new") and isinstance(target, type) and isinstance(result, target):
-            self._table.lend(result)
+        is_constructor = name in ("__call__", "new") and isinstance(target, type)
+        if is_constructor and isinstance(result, target):
+            self._table.lend(result)  # the instance stays here, and the client gets a reference
         return result
 
     def _find(self, object_id: str) -> Any:
@@ -146,7 +149,8 @@ class ConnectionHandler:
         try:
             return self._table.find(object_id)
         except NoSuchObject:
-            if class_name := self._table.expired_class(object_id):
+            class_name = self._table.expired_class(object_id)
+            if class_name:
                 text = (
                     "%s missed a call from %s, because it was passed by reference and has expired while idle. "
                     "To keep it, raise keep= of this process's Registry or Server, or serve it with Server.serve"

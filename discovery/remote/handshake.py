@@ -41,7 +41,7 @@ def authenticate_server(connection: MessageSocket, challenge: bytes, keys: Seque
         KeyMismatch: the server has none of `keys`. One without sessions is offered only the first.
     """
     nonce = secrets.token_bytes(NONCE_BYTES)
-    if not challenge.startswith(SESSION_MARK):
+    if not challenge.startswith(SESSION_MARK):  # a server without sessions
         connection.send(Kind.AUTHENTICATE, nonce + _derive(keys[0], b"client", challenge + nonce), timeout)
         response = connection.receive(timeout, whole=timeout).body
         if not hmac.compare_digest(response, _derive(keys[0], b"server", challenge + nonce)):
@@ -55,7 +55,8 @@ def authenticate_server(connection: MessageSocket, challenge: bytes, keys: Seque
     transcript = _transcript(challenge, request, place)
     for key in keys:
         if hmac.compare_digest(proof, _derive(key, b"session server proof", transcript)):
-            connection.protocol.session = SessionKeys(*_session_keys(key, transcript))
+            to_server, to_client = _session_keys(key, transcript)
+            connection.protocol.session = SessionKeys(sending_key=to_server, receiving_key=to_client)
             connection.forwarded = place != _place(connection.sock.getpeername())
             return
     raise KeyMismatch
@@ -72,6 +73,7 @@ def authenticate_client(connection: MessageSocket, shared_key: SharedKey, timeou
     """
     challenge = SESSION_MARK + secrets.token_bytes(NONCE_BYTES - len(SESSION_MARK))
     connection.send(Kind.GREETING, challenge)
+    # If the key is optional, the next message may be a call, which can take any time to arrive.
     message = connection.receive(whole=timeout) if shared_key.required else connection.receive()
     if message.kind is not Kind.AUTHENTICATE:
         return message
@@ -87,12 +89,12 @@ def authenticate_client(connection: MessageSocket, shared_key: SharedKey, timeou
             transcript = _transcript(challenge, request, place)
             connection.send(Kind.RESULT, _derive(key, b"session server proof", transcript) + place)
             to_server, to_client = _session_keys(key, transcript)
-            connection.protocol.session = SessionKeys(to_client, to_server)
+            connection.protocol.session = SessionKeys(sending_key=to_client, receiving_key=to_server)
             return None
-        if hmac.compare_digest(request[NONCE_BYTES:], _derive(key, b"client", nonces)):
+        if hmac.compare_digest(request[NONCE_BYTES:], _derive(key, b"client", nonces)):  # a client without sessions
             connection.send(Kind.RESULT, _derive(key, b"server", nonces))
             return None
-    connection.send(Kind.RESULT)
+    connection.send(Kind.RESULT)  # no proof, from which the client learns that the keys differ
     raise PermissionError("it has a different shared key")
 
 
@@ -113,4 +115,6 @@ def _session_keys(key: bytes, transcript: bytes) -> tuple[bytes, bytes]:
 def _place(socket_address: tuple[str, int]) -> bytes:
     """Return the server's end of a connection, in a form that is the same on both hosts."""
     host, port = socket_address[:2]
-    return f"{host.removeprefix('::ffff:').partition('%')[0]} {port}".encode()
+    host = host.removeprefix("::ffff:")  # an IPv4 address on a dual-stack socket
+    without_zone = host.partition("%")[0]
+    return f"{without_zone} {port}".encode()

@@ -24,8 +24,8 @@ MAX_EXPIRED_IDS = 10_000
 
 # Shared by all servers in this process, so a returning reference resolves to the original object on any of them.
 # The keys omit the host, because a host can have several addresses and they can change.
-_by_identity: dict[object, tuple["ObjectTable", str]] = {}
-_objects: dict[tuple[str, int], tuple["ObjectTable", Any]] = {}
+_by_identity: dict[object, tuple["ObjectTable", str]] = {}  # `_identity(target)` -> (table, ID)
+_objects: dict[tuple[str, int], tuple["ObjectTable", Any]] = {}  # (ID, port) -> (table, target)
 
 
 def address_of(target: Any, near: str = "") -> Address | None:
@@ -44,12 +44,16 @@ def reset_idle_timer(target: Any) -> None:
 def found_at(address: Address) -> Any:
     """Return the object at `address` if this process serves it, or else None."""
     table, target = _objects.get((address.object_id, address.port), (None, None))
-    return target if table is not None and table.has_host(address.host) else None
+    if table is None or not table.has_host(address.host):
+        return None
+    return target
 
 
 def _identity(target: Any) -> object:
     """Return an identity key. Bound methods need their own, because each attribute access creates a new one."""
-    return (id(target.__self__), id(target.__func__)) if type(target) is MethodType else id(target)
+    if type(target) is MethodType:
+        return id(target.__self__), id(target.__func__)
+    return id(target)
 
 
 def rejection(object_id: object, message: str) -> NoSuchObject:
@@ -131,7 +135,7 @@ class ObjectTable:
             ValueError: the ID is in use, or is not valid in an address.
         """
         if object_id is not None:
-            Address.parse(str(Address(object_id, "host", self.port)))
+            Address.parse(str(Address(object_id, "host", self.port)))  # only to validate the ID
         with self._lock:
             if object_id in self._objects:
                 raise ValueError(f"Port {self.port} already serves an object named {object_id!r}. Choose another name")
@@ -142,9 +146,9 @@ class ObjectTable:
         """Serve an object until it has been idle for a while. See `Server.lend`."""
         with self._lock:
             table, object_id = _by_identity.get(_identity(target), (self, ""))
-            if not object_id:
+            if not object_id:  # no server in this process serves it yet
                 object_id = self._put(target, secrets.token_urlsafe(16))
-                self._lent[object_id] = 0.0
+                self._lent[object_id] = 0.0  # `_touch` sets the expiry time
             self._touch(object_id, keep)
         return table.address(object_id, near)
 
@@ -209,9 +213,11 @@ class ObjectTable:
     def remove_address(self, address: Address) -> None:
         """Undo one `add`. An object that was added several times stays served under its other ids."""
         with self._lock:
-            if (target := self._objects.get(address.object_id)) is None:
+            target = self._objects.get(address.object_id)
+            if target is None:
                 return
             self._remove(address.object_id)
+            # Only IDs from `add` keep it served. Lent IDs are in `_lent`, and the global `_objects` omits aliases.
             added = [key for key in self._ids_of(target) if key not in self._lent and (key, self.port) in _objects]
             if added:
                 _by_identity.setdefault(_identity(target), (self, added[-1]))
@@ -236,7 +242,8 @@ class ObjectTable:
         with self._lock:
             if now >= self._next_sweep:
                 self._next_sweep = now + self._keep
-                for object_id in [lent for lent, until in self._lent.items() if until <= now]:
+                expired = [object_id for object_id, until in self._lent.items() if until <= now]
+                for object_id in expired:
                     self._expire(object_id)
 
     def __len__(self) -> int:
@@ -288,7 +295,8 @@ def readable(*names: str) -> Callable[[type[T]], type[T]]:
     Raises:
         ValueError: a name is not public.
     """
-    if private := [name for name in names if name.startswith("_")]:
+    private = [name for name in names if name.startswith("_")]
+    if private:
         raise ValueError(f"Cannot expose the private attribute {private[0]!r}. Only public attributes can be readable")
 
     def mark(cls: type[T]) -> type[T]:
@@ -315,9 +323,10 @@ def method(target: Any, name: str) -> Callable[..., Any]:
     if name == "__call__" and callable(target):
         return target  # type: ignore[no-any-return]
     target_class = target if isinstance(target, type) else type(target)
+    target_is_class = target_class is target
     if name == TRUTH:
         return partial(_is_true, target)
-    if target_class is not target and name in getattr(target_class, "_readable", ()):
+    if not target_is_class and name in getattr(target_class, "_readable", ()):
         return partial(getattr, target, name)
     hint = ", and no @readable attribute of that name"
     if not name.startswith("_"):
@@ -327,12 +336,13 @@ def method(target: Any, name: str) -> Callable[..., Any]:
                 found = cls.__dict__[name]
                 break
         is_class_method = isinstance(found, (classmethod, staticmethod))
-        is_instance_method = callable(found) or isinstance(found, partialmethod | singledispatchmethod)
-        if is_class_method or (is_instance_method and not isinstance(found, type) and target_class is not target):
+        is_callable = callable(found) or isinstance(found, partialmethod | singledispatchmethod)
+        is_instance_method = is_callable and not isinstance(found, type)  # a nested class is no method
+        if is_class_method or (is_instance_method and not target_is_class):
             return getattr(target, name)  # type: ignore[no-any-return]
-        if name == "new" and found is None and target_class is target:
-            return target
-        if is_instance_method and not isinstance(found, type):  # and `target` is the class
+        if target_is_class and name == "new" and found is None:
+            return target  # type: ignore[no-any-return]
+        if target_is_class and is_instance_method:
             hint = ". It is an instance method, so create an instance first with new(...)"
     raise NoSuchMethod(f"{target_class.__qualname__} has no public method {name!r}{hint}")
 
@@ -340,7 +350,9 @@ def method(target: Any, name: str) -> Callable[..., Any]:
 def _is_true(target: Any, name: str) -> bool:
     """Return the truth value of a readable attribute, or True for a method. See `RemoteMethod.__bool__`."""
     found = method(target, name)
-    return bool(found()) if name in getattr(type(target), "_readable", ()) else True
+    if name in getattr(type(target), "_readable", ()):
+        return bool(found())
+    return True
 
 
 def _reset_after_fork() -> None:

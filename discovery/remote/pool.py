@@ -25,7 +25,8 @@ from election.runtime.forks import call_after_fork
 
 __all__ = ["ConnectionPool"]
 
-_MAX_IDLE_PER_SERVER, _MAX_IDLE_TOTAL = 8, 64
+_MAX_IDLE_PER_SERVER = 8
+_MAX_IDLE_TOTAL = 64
 """Limits on idle connections. An untrusted peer can send references to any number of servers."""
 
 _ADDRESS_CHECK_SECONDS = 1.0
@@ -39,6 +40,9 @@ _MAX_IDLE_SECONDS = 60.0
 
 _ANSWER_MEMORY_SECONDS = 180.0
 """How long a server's last answer is remembered: three of a registry's longest heartbeats."""
+
+_MIN_CONNECT_SECONDS = 0.05
+"""The time that is left for a server's other endpoints, even if the first ones have used up the timeout."""
 
 
 class ConnectionPool:
@@ -71,8 +75,9 @@ class ConnectionPool:
         self._on_lost = lost
         self._clock = clock
         self._lock = threading.Lock()
+        # The dictionaries are keyed by server: `(host, port)`, which is `address[1:]`.
         self._idle: dict[tuple[str, int], list[tuple[float, MessageSocket]]] = {}  # (last used, connection)
-        self._size = 0
+        self._size = 0  # the number of idle connections
         self._answered: dict[tuple[str, int], float] = {}  # when each server last answered; `tidy` forgets old times
         self._redirects: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # see `follow`
         self._closed = False  # whether `close` was called since the last call
@@ -84,28 +89,29 @@ class ConnectionPool:
         Raises:
             ConnectionLost: the server is unreachable or rejected the connection. Nothing was sent.
         """
+        server = address[1:]
         while True:
             with self._lock:
                 self._closed = False
-                idle = self._idle.get(address[1:])
-                last_used, connection = idle.pop() if idle else (0.0, None)
-                self._size -= connection is not None
-            if connection is None:
-                return self._connect(address, min(self._connect_timeout, within or self._connect_timeout))
+                idle = self._idle.get(server)
+                if not idle:
+                    break
+                last_used, connection = idle.pop()
+                self._size -= 1
             idle_for = self._clock() - last_used
-            if (
-                idle_for < _MAX_IDLE_SECONDS
-                and not connection.readable
-                and (idle_for < _ADDRESS_CHECK_SECONDS or _has_local_address(connection.sock))
-            ):
+            is_stale = idle_for >= _MAX_IDLE_SECONDS or connection.readable  # the server has closed it, or may soon
+            if not is_stale and (idle_for < _ADDRESS_CHECK_SECONDS or _has_local_address(connection.sock)):
                 return connection
-            connection.close()  # the server has closed it, or may soon
+            connection.close()
+        timeout = min(self._connect_timeout, within) if within else self._connect_timeout
+        return self._connect(address, timeout)
 
     def release(self, address: Address, connection: MessageSocket) -> None:
         """Return a connection to the pool after its call has finished."""
         server = address[1:]
         with self._lock:
-            self._answered[server] = now = self._clock()
+            now = self._clock()
+            self._answered[server] = now
             idle = self._idle.setdefault(server, [])
             pooled = len(idle) < _MAX_IDLE_PER_SERVER and not self._closed
             if pooled:
@@ -133,23 +139,28 @@ class ConnectionPool:
         if [*places] == [server]:
             self._redirects.pop(server, None)
             return
-        entries = [server]
-        old = list[tuple[str, int]]()
-        if server not in places:
+        sources = [server]
+        targets = tuple(places)
+        has_moved = server not in places
+        if has_moved:
             self.forget(Address("", *server))  # a call to the old endpoint could hang
-            entries += [key for key, before in list(self._redirects.items()) if server in before]
-            old = [server]
+            sources += [source for source, old_targets in list(self._redirects.items()) if server in old_targets]
+            targets = (server, *places)
         with self._lock:
-            for endpoint in entries:
-                self._redirects.pop(endpoint, None)
-                self._redirects[endpoint] = (*old, *places)
+            for source in sources:
+                self._redirects.pop(source, None)  # so that it becomes the newest entry
+                self._redirects[source] = targets
             while len(self._redirects) > _MAX_REDIRECTS:
-                del self._redirects[next(iter(self._redirects))]
+                oldest = next(iter(self._redirects))
+                del self._redirects[oldest]
 
     def close(self) -> None:
         """Close idle connections now, and busy ones on release. The pool remains usable."""
         with self._lock:
-            idle, self._idle, self._size, self._closed = self._idle, {}, 0, True
+            idle = self._idle
+            self._idle = {}
+            self._size = 0
+            self._closed = True
         for connections in idle.values():
             for _, connection in connections:
                 connection.close()
@@ -160,11 +171,19 @@ class ConnectionPool:
         expired = []
         with self._lock:
             self._answered = {place: at for place, at in self._answered.items() if now - at < _ANSWER_MEMORY_SECONDS}
-            idle = [(last_used, place, entry) for place, entries in self._idle.items() for last_used, entry in entries]
+            idle = [
+                (last_used, place, connection)
+                for place, entries in self._idle.items()
+                for last_used, connection in entries
+            ]
+            idle.sort(key=itemgetter(0))
+            # Refill the pool, starting with the most recently used connection.
             self._idle = {}
             self._size = 0
-            for last_used, place, connection in sorted(idle, key=itemgetter(0))[::-1]:
-                if self._size == _MAX_IDLE_TOTAL or last_used + _MAX_IDLE_SECONDS <= now or connection.readable:
+            for last_used, place, connection in reversed(idle):
+                is_full = self._size == _MAX_IDLE_TOTAL
+                is_too_old = last_used + _MAX_IDLE_SECONDS <= now
+                if is_full or is_too_old or connection.readable:
                     expired.append(connection)
                 else:
                     self._idle.setdefault(place, []).insert(0, (last_used, connection))
@@ -177,15 +196,15 @@ class ConnectionPool:
         server = address[1:]
         lost = list[ConnectionLost]()
         end = self._clock() + within
-        places = self._redirects.get(server) or [
-            (host, address.port) for host in sort_by_reachability(address.host.split(","))
-        ]
-        for number, place in enumerate(places):
-            remaining = max(0.05, end - self._clock())
+        places = self._redirects.get(server)
+        if not places:
+            hosts = sort_by_reachability(address.host.split(","))
+            places = tuple((host, address.port) for host in hosts)
+        for tried, place in enumerate(places):
+            remaining = max(_MIN_CONNECT_SECONDS, end - self._clock())
+            fair_share = remaining / (len(places) - tried)
             try:
-                connection = self._connect_to(
-                    Address(address.object_id, *place), remaining / (len(places) - number), remaining, self._keys
-                )
+                connection = self._connect_to(Address(address.object_id, *place), fair_share, remaining, self._keys)
             except ConnectionLost as exc:
                 lost.append(exc)
                 continue
@@ -227,8 +246,10 @@ class ConnectionPool:
         except (OSError, UnicodeError, BadMessage) as exc:  # UnicodeError: invalid host name
             if sock is not None:
                 sock.close()
-            if isinstance(exc, KeyMismatch) and exc.untried and (remaining := end - self._clock()) > 0:
-                return self._connect_to(address, min(connect_timeout, remaining), remaining, exc.untried)
+            if isinstance(exc, KeyMismatch) and exc.untried:
+                remaining = end - self._clock()
+                if remaining > 0:
+                    return self._connect_to(address, min(connect_timeout, remaining), remaining, exc.untried)
             hint = " (the server's access list may reject this host, or only one side speaks TLS)"
             is_tls_error = isinstance(exc, ssl.SSLError) and re.search("CERTIFICATE|ALERT", exc.reason or "")
             if sock is None or is_tls_error or isinstance(exc, PermissionError):
@@ -245,6 +266,10 @@ class ConnectionPool:
 def _has_local_address(sock: socket.socket) -> bool:
     """Return whether this host still has the socket's local address. True if the interfaces are unknown."""
     local_addresses = {str(entry.ip) for entry in local_interfaces()}
+    if not local_addresses:
+        return True
     with contextlib.suppress(OSError):  # macOS, if the connection is broken
-        return not local_addresses or str(sock.getsockname()[0]).partition("%")[0] in local_addresses
+        host = str(sock.getsockname()[0])
+        without_zone = host.partition("%")[0]
+        return without_zone in local_addresses
     return False

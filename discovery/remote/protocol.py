@@ -42,6 +42,7 @@ SIGNATURE_BYTES = 32
 
 _NUMBER_AND_KIND = struct.Struct("!QB")
 _MAGIC_AND_VERSION = MAGIC, VERSION
+_KIND_OFFSET = 3  # in the header
 _READ_AHEAD_BYTES = 16_384  # one full TLS record, so no data stays behind in the TLS buffer
 _MAX_READ_BYTES = 1 << 20
 
@@ -159,11 +160,10 @@ class Protocol:
         self.session: SessionKeys | None = None  # set after the handshake; its signatures do not count toward `limit`
         self.partial = False  # whether a part of a message has arrived
         self.wanted = _READ_AHEAD_BYTES  # how many bytes to read from the socket next
-        self._role, self._sendable, self._receivable = (
-            role,
-            _TRANSITIONS_BY_ROLE[role],
-            _TRANSITIONS_BY_ROLE[Role(1 - role)],
-        )
+        peer_role = Role.SERVER if role == Role.CLIENT else Role.CLIENT
+        self._role = role
+        self._sendable = _TRANSITIONS_BY_ROLE[role]
+        self._receivable = _TRANSITIONS_BY_ROLE[peer_role]
         self._partial = bytearray()  # the bytes received so far
         self._size = 0  # the size of the incomplete message, once its header is known
 
@@ -194,6 +194,7 @@ class Protocol:
         """
         allowed = self._receivable.get(self.state)
         try:
+            # Fast path: a valid message that arrives in one piece, as most do. `_receive` handles every other case.
             if allowed and not self.partial and len(data) >= HEADER.size:
                 magic, version, number, size = HEADER.unpack_from(data)
                 if (
@@ -202,7 +203,8 @@ class Protocol:
                     and size <= self.limit
                     and len(data) == HEADER.size + size
                 ):
-                    kind, body = _KINDS[number], data[HEADER.size :]  # fast path: most messages arrive in one piece
+                    kind = _KINDS[number]
+                    body = data[HEADER.size :]
                     if self.session is not None:
                         body = self.session.verify(kind, body)
                     self.state = allowed[kind]
@@ -218,13 +220,18 @@ class Protocol:
     def _receive(self, data: bytes | bytearray, allowed: dict[Kind, ConversationState] | None) -> Message | None:
         if allowed is None:
             raise BadMessage(f"Received data out of turn, in state {self.state.name}: {bytes(data[:8])!r}")
-        frame = data
-        if self.partial:
+        is_first_piece = not self.partial
+        if is_first_piece:
+            frame = data  # not copied into the buffer unless it turns out to be incomplete
+        else:
             self._partial += data
             frame = self._partial
-        size = self._size or _frame_size(frame, allowed, self.limit + (SIGNATURE_BYTES if self.session else 0))
+        size = self._size
+        if not size:
+            signature_bytes = SIGNATURE_BYTES if self.session else 0
+            size = _frame_size(frame, allowed, self.limit + signature_bytes)
         if not size or len(frame) < size:
-            if frame is data:
+            if is_first_piece:
                 self._partial += data
             self.partial = True
             self._size = size
@@ -232,8 +239,8 @@ class Protocol:
             return None
         if len(frame) > size:
             raise BadMessage(f"Received {len(frame) - size} extra bytes after a message")
-        kind = _KINDS[frame[3]]
-        if frame is data:
+        kind = _KINDS[frame[_KIND_OFFSET]]
+        if is_first_piece:
             body = data[HEADER.size :]
         else:
             body = self._partial
@@ -260,7 +267,8 @@ def _frame_size(frame: bytes | bytearray, allowed: dict[Kind, ConversationState]
         raise BadMessage(f"Unsupported protocol version {version}. Supported: {VERSION}")
     if kind not in allowed:
         name = Kind(kind).name if kind in Kind.__members__.values() else f"a message of kind {kind}"
-        raise BadMessage(f"Received {name}. Expected {' or '.join(expected.name for expected in allowed)}")
+        expected = " or ".join(allowed_kind.name for allowed_kind in allowed)
+        raise BadMessage(f"Received {name}. Expected {expected}")
     if size > limit:
         raise BadMessage(f"A message of {size} bytes exceeds the limit of {limit}")
     return HEADER.size + int(size)

@@ -29,7 +29,9 @@ class Access:
         words = " ".join(rules).split()
         if len(words) % 2:
             raise BadAccessRule(f"Invalid access list {' '.join(rules)!r}. Expected pairs of allow or deny and address")
-        self._rules = [_parse_rule(verb, source) for verb, source in zip(words[::2], words[1::2], strict=True)]
+        verbs = words[::2]
+        sources = words[1::2]
+        self._rules = [_parse_rule(verb, source) for verb, source in zip(verbs, sources, strict=True)]
         self._text = " ".join(words)
 
     def admits(self, host: str) -> bool:
@@ -37,17 +39,22 @@ class Access:
         address = ipaddress.ip_address(host.partition("%")[0])
         if isinstance(address, ipaddress.IPv6Address):
             address = address.ipv4_mapped or address
-        matching = [(size, deny) for size, deny, networks in self._rules if any(address in net for net in networks)]
+        matching = [
+            (prefix_length, is_deny)
+            for prefix_length, is_deny, networks in self._rules
+            if any(address in network for network in networks)
+        ]
         if matching:
-            return not max(matching)[1]
-        return all(deny for _, deny, _ in self._rules)
+            _, is_denied = max(matching)  # the longest prefix, and among those a `deny`
+            return not is_denied
+        return all(is_deny for _, is_deny, _ in self._rules)
 
     def __repr__(self) -> str:
         return f"Access({self._text!r})"
 
 
 def _parse_rule(verb: str, source: str) -> tuple[int, bool, list[Network]]:
-    """Parse a rule into `(prefix length, is deny, networks)`."""
+    """Parse a rule into `(prefix length, is deny, networks)`. The length of `all` is -1, so any other rule beats it."""
     if verb not in ("allow", "deny"):
         raise BadAccessRule(f"Invalid access rule {verb!r}. Expected allow or deny")
     if source == "all":

@@ -40,6 +40,12 @@ __all__ = ["Server"]
 
 log = logging.getLogger(__name__)
 
+_MIN_SWEEP_SECONDS = 1.0
+_MAX_SWEEP_SECONDS = 10.0
+"""`_tick` runs every `keep` seconds, within these limits, and more often if `silence` is short."""
+
+_MAX_RESERVED_DESCRIPTORS = 256
+
 
 class Server:
     """Thread-safe server that exposes objects on one port.
@@ -92,20 +98,23 @@ class Server:
         max_message: int = MAX_MESSAGE,
         clock: Callable[[], float] = uptime,
     ) -> None:
-        if advertise and any(character in advertise for character in ":/ ") and not is_ip_address(advertise):
+        if advertise and not _is_bare_host(advertise):
             raise BadAddress(f"Invalid advertise={advertise!r}. Pass only a host, and set the port with port=")
         keep = total_seconds(keep, "keep", error=BadTime)
         silence = total_seconds(silence, "silence", error=BadTime)
         self._ports = range(port, port + 1)
-        if not (host or port or advertise) and (advertised := read_variable("POLITICS_ADVERTISE")):
-            advertise, self._ports = parse_advertise(advertised)
+        if not (host or port or advertise):
+            setting = read_variable("POLITICS_ADVERTISE")
+            if setting:
+                advertise, self._ports = parse_advertise(setting)
         self._interfaces = None if host else configured_interfaces(interfaces)
         if self._interfaces and len(self._interfaces) == 1 and is_ip_address(self._interfaces[0]):
             host = self._interfaces[0]
         self.host = host
         self.port = port
         self.toward = toward
-        self._advertise = advertise or (host if host not in WILDCARD_HOSTS else "")
+        specific_host = "" if host in WILDCARD_HOSTS else host
+        self._advertise = advertise or specific_host
         self._access = access or Access()
         # Without a certificate only `start` fails, so that a `Registry` that serves nothing can be a TLS client.
         self._tls = tls
@@ -113,14 +122,15 @@ class Server:
         self._key = configured_key(shared_key)
         self._client = client or Client(tls=client_tls(tls), shared_key=self._key or "", server=lambda: self)
         self._codec = Codec(self._refer, self._client.resolve)
-        self._keep, self._table = keep, objects.ObjectTable(keep=keep, clock=clock, host=self._host_for)
+        self._keep = keep
+        self._table = objects.ObjectTable(keep=keep, clock=clock, host=self._host_for)
         self._async_runner = AsyncRunner()
         self._local = threading.local()  # `.near` is the local address of this thread's connection
         self._max_connections = max_connections
         self._max_message = max_message
         self._idle_timeout = silence
         self._warn = LogThrottle(log, every=WARNING_INTERVAL_SECONDS).warn
-        self._interval = min(max(keep, 1.0), 10.0, silence / 4)
+        self._interval = min(max(keep, _MIN_SWEEP_SECONDS), _MAX_SWEEP_SECONDS, silence / 4)
         self._next_tick = 0.0
         self._lock = threading.RLock()
         self._connections: set[MessageSocket] = set()
@@ -136,7 +146,9 @@ class Server:
     @property
     def bound(self) -> str:
         """`host`, resolved to the bound address if it is a name."""
-        return self.host if self._listener is None or self.host in WILDCARD_HOSTS else self._listener.host
+        if self._listener is None or self.host in WILDCARD_HOSTS:
+            return self.host
+        return self._listener.host
 
     @property
     def hosts(self) -> list[str]:
@@ -144,7 +156,14 @@ class Server:
         if self._advertise:
             return [self._advertise]
         found = advertised_hosts(self._interfaces, self.toward)
-        return [host for host in found if (":" in host) == (self.host == "::")] or found if self.host else found
+        if not self.host:
+            return found
+        # The server is bound to the wildcard of one address family, so prefer the addresses of that family.
+        if self.host == "::":
+            same_family = [host for host in found if ":" in host]
+        else:
+            same_family = [host for host in found if ":" not in host]
+        return same_family or found
 
     @property
     def connected(self) -> bool:
@@ -175,13 +194,16 @@ class Server:
                 raise RuntimeError(f"{self!r} is closed")
             if self._tls and self._context is None:
                 self._context = self._tls.for_server()
-            if self._interfaces and (problem := explain_unusable_interfaces(self._interfaces)):
-                raise OSError(errno.EADDRNOTAVAIL, problem)
+            if self._interfaces:
+                problem = explain_unusable_interfaces(self._interfaces)
+                if problem:
+                    raise OSError(errno.EADDRNOTAVAIL, problem)
             if self._listener is None:
                 self._listener = self._listen()
                 self.port = self._table.port = self._listener.port
                 self._listener.start()
-                if self._listener.host.startswith("127.") and not is_ip_address(self.host) and self.host != "localhost":
+                is_loopback = self._listener.host.startswith("127.")
+                if is_loopback and not is_ip_address(self.host) and self.host != "localhost":
                     text = "%s resolves to %s (see /etc/hosts), so other hosts cannot reach %r; bind to an IP address"
                     log.warning(text, self.host, self._listener.host, self)
         return self
@@ -192,7 +214,8 @@ class Server:
             try:
                 return Listener(self.host, port, accepted=self._on_accept, tick=self._tick, every=self._interval)
             except OSError as exc:
-                if exc.errno != errno.EADDRINUSE or self.port or not port:
+                is_advertised_port = port != 0 and not self.port  # from $POLITICS_ADVERTISE, and not from `port=`
+                if exc.errno != errno.EADDRINUSE or not is_advertised_port:
                     raise
         raise OSError(errno.EADDRINUSE, "All ports in $POLITICS_ADVERTISE are in use. Publish a larger range")
 
@@ -259,9 +282,11 @@ class Server:
         with self._lock:
             self._closed = True
             self._table.clear()
-            connections, listener = list(self._connections), self._listener
+            connections = list(self._connections)
+            listener = self._listener
         for connection in connections:
-            connection.abort(socket.SHUT_RD if _is_own_caller(connection) else socket.SHUT_RDWR)
+            how = socket.SHUT_RD if _is_own_caller(connection) else socket.SHUT_RDWR
+            connection.abort(how)
         if listener is not None:
             listener.close()
         self._client.close()
@@ -285,14 +310,16 @@ class Server:
 
         A local client gets a routable address instead, because it may pass the address on to other hosts.
         """
-        return near if near and not self._advertise and is_advertisable(near, self._interfaces) else self.advertise
+        if near and not self._advertise and is_advertisable(near, self._interfaces):
+            return near
+        return self.advertise
 
     def _is_allowed_interface(self, address: str) -> bool:
         """Return whether a local address belongs to one of the configured interfaces."""
-        return not self._interfaces or address in (
-            *self._interfaces,
-            *(str(interface.ip) for interface in local_interfaces(self._interfaces)),
-        )
+        if not self._interfaces:
+            return True
+        their_addresses = [str(interface.ip) for interface in local_interfaces(self._interfaces)]
+        return address in self._interfaces or address in their_addresses
 
     def _on_accept(self, sock: socket.socket, peer: str, port: int) -> None:
         reason = self._rejection_reason(sock, peer)
@@ -321,8 +348,9 @@ class Server:
         if len(self._connections) >= self._max_connections:
             return "too many connections"
         limit = _descriptor_limit()
+        reserved = min(_MAX_RESERVED_DESCRIPTORS, limit / 4)
         # A new socket gets the lowest free descriptor, so its number is a lower bound on how many are in use.
-        if sock.fileno() >= limit - min(256, limit / 4):
+        if sock.fileno() >= limit - reserved:
             return "too few file descriptors are left"
         return ""
 
@@ -376,6 +404,12 @@ class Server:
             self._listener.close_in_child()
         for connection in list(self._connections):
             connection.close()
+
+
+def _is_bare_host(text: str) -> bool:
+    """Return whether `text` is a host name or an IP address, with no scheme, port or path."""
+    has_separator = any(character in text for character in ":/ ")
+    return not has_separator or is_ip_address(text)
 
 
 def _has_call(connection: MessageSocket) -> bool:
