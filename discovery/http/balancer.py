@@ -21,8 +21,12 @@ COOLDOWN_SECONDS = 10.0
 log = logging.getLogger("discovery")
 
 Failures = Mapping[HttpEndpoint, frozenset[str]]
-"""Unreachable endpoints, each with the registries that announced it then. One more means that it has restarted."""
+"""Each unreachable endpoint, with the IDs of the registries that announced it when it failed.
+
+If another registry announces the endpoint later, its server has restarted and is worth trying again.
+"""
 _copied_finders = weakref.WeakValueDictionary[str, Finder]()
+"""A finder cannot be pickled, so a copy of a `Balancer` looks it up here, by its `_finder_key`."""
 
 
 class Balancer:
@@ -63,24 +67,35 @@ class Balancer:
         wanted = self.resolve_app(wanted)
         view = self.finder.view
         cooling = {key: owners for key, (until, owners) in self._cooling.items() if until > uptime()}
-        untried, reachable = dict[HttpEndpoint, None](), dict[HttpEndpoint, None]()  # ordered sets
+        # These dictionaries are ordered sets.
+        untried: dict[HttpEndpoint, None] = {}
+        reachable: dict[HttpEndpoint, None] = {}  # untried, and not cooling down
         for offer in view.available(wanted):
             endpoint = http_endpoint(offer.service.url)
-            if endpoint and not (endpoint in tried and offer.owner_id in tried[endpoint]):
-                untried[endpoint] = None
-                if not (endpoint in cooling and offer.owner_id in cooling[endpoint]):
-                    reachable[endpoint] = None
-        endpoints = [endpoint for endpoint in reachable if endpoint not in last_resort] or list(reachable or untried)
-        return view.round_robin(wanted, endpoints) if endpoints and not view.closed else None
+            if endpoint is None:
+                continue
+            was_tried = endpoint in tried and offer.owner_id in tried[endpoint]
+            if was_tried:
+                continue
+            untried[endpoint] = None
+            is_cooling = endpoint in cooling and offer.owner_id in cooling[endpoint]
+            if not is_cooling:
+                reachable[endpoint] = None
+        preferred = [endpoint for endpoint in reachable if endpoint not in last_resort]
+        endpoints = preferred or list(reachable) or list(untried)
+        if not endpoints or view.closed:
+            return None
+        return view.round_robin(wanted, endpoints)
 
     def avoid(self, wanted: ServiceQuery, endpoint: HttpEndpoint, error: Exception) -> frozenset[str]:
         """Start an endpoint's cooldown, and return the registries that announce it."""
         now = uptime()
         offers = self.finder.view.providers((None, wanted.service))
         owners = frozenset(offer.owner_id for offer in offers if http_endpoint(offer.service.url) == endpoint)
-        cooling = {key: entry for key, entry in self._cooling.items() if entry[0] > now}
+        cooling = {key: (until, ids) for key, (until, ids) in self._cooling.items() if until > now}
         if endpoint in cooling:
-            owners |= cooling[endpoint][1]  # it may also provide other services
+            _, earlier_owners = cooling[endpoint]
+            owners |= earlier_owners  # it may also provide other services
         else:
             log.info("cannot connect to %s, avoiding it for %g s: %s", endpoint, self._cooldown, error)
         self._cooling = cooling | {endpoint: (now + self._cooldown, owners)}
@@ -89,7 +104,7 @@ class Balancer:
     def resolve_app(self, wanted: ServiceQuery) -> ServiceQuery:
         """Restore the case of the app name, which HTTP clients convert to lowercase like a host name."""
         view = self.finder.view
-        if not view.providers(wanted[:2]):
+        if not view.providers((wanted.app, wanted.service)):
             for offer in view.providers((None, wanted.service)):
                 if offer.service.app.lower() == str(wanted.app).lower():
                     return wanted._replace(app=offer.service.app)
@@ -124,7 +139,8 @@ class Failover:
             DiscoveryError: the service has no available provider, or the registry is closed.
             Exception: the last error passed to `connect_failed`, if every provider has been tried.
         """
-        if provider := self._balancer.finder.wait_for(self.poll, self._balancer.lookup_timeout):
+        provider = self._balancer.finder.wait_for(self.poll, self._balancer.lookup_timeout)
+        if provider:
             return provider
         raise self._error or self._not_found_error()
 
@@ -149,5 +165,6 @@ class Failover:
         if finder.view.available(wanted):
             return ServiceNotFound(f'{base} is not an HTTP service. Register it with url="http://HOST:PORT"')
         error = finder.view.not_found_error(wanted, base, finder.transport.where)
-        is_filtered_out = finder.view.providers(wanted[:2]) and not finder.view.providers(wanted)
+        unfiltered = (wanted.app, wanted.service)
+        is_filtered_out = finder.view.providers(unfiltered) and not finder.view.providers(wanted)
         return ServiceNotFound(f"{error}{self.request.hint}") if is_filtered_out else error

@@ -10,7 +10,8 @@ class CookieTranslator:
     """
 
     def __init__(self) -> None:
-        # (app, name) of each cookie that has ever been secure -> its last `name=value` that was not, if any
+        # The cookies that have ever been secure: (app, name) -> the one `name=value` that may go to an http://
+        # provider. That is the cookie's latest value if it was set without `Secure`, and otherwise "".
         self._secure: dict[tuple[str | None, str], str] = {}
 
     def for_client(self, header: str, request: ServiceRequest, provider: HttpEndpoint) -> str:
@@ -24,20 +25,35 @@ class CookieTranslator:
                 is_secure = True
             elif name.lower() == "path":
                 kept.append(f" {name}={request.cookie_path(provider, value)}")
-            elif name.lower() != "domain" or not f".{provider.host}".endswith(f".{value.lower().lstrip('.')}"):
+            elif name.lower() == "domain" and _is_in_domain(provider.host, value):
+                continue  # without the attribute, the cookie belongs to the app
+            else:
                 kept.append(attribute)
-        key = request.wanted.app, _split(cookie)[0]
-        if is_secure or key in self._secure:
-            self._secure[key] = "" if is_secure else "=".join(_split(cookie))
+        cookie_name, cookie_value = _split(cookie)
+        key = request.wanted.app, cookie_name
+        if is_secure:
+            self._secure[key] = ""
+        elif key in self._secure:
+            self._secure[key] = f"{cookie_name}={cookie_value}"
         return ";".join(kept)
 
     def for_provider(self, header: str, request: ServiceRequest, provider: HttpEndpoint) -> str:
         """Return a `Cookie` header without what this provider must not get. The result may be empty."""
         if not self._secure or provider.origin.startswith("https:"):
             return header
-        cookies = [cookie.strip() for cookie in header.split(";")]
-        app = request.wanted.app
-        return "; ".join(cookie for cookie in cookies if self._secure.get((app, _split(cookie)[0])) in (None, cookie))
+        kept = []
+        for part in header.split(";"):
+            cookie = part.strip()
+            name, _ = _split(cookie)
+            allowed = self._secure.get((request.wanted.app, name))
+            if allowed is None or cookie == allowed:
+                kept.append(cookie)
+        return "; ".join(kept)
+
+
+def _is_in_domain(host: str, domain: str) -> bool:
+    domain = domain.lower().lstrip(".")
+    return host == domain or host.endswith(f".{domain}")
 
 
 def _split(pair: str) -> tuple[str, str]:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     class _AsyncBaseTransport(httpx.AsyncBaseTransport, httpx2.AsyncBaseTransport):
         async def handle_async_request(self, request: Any) -> Any: ...
 
-else:
+else:  # inherit from each installed library, so that our transports suit the clients of both
     _BaseTransport = type("_BaseTransport", tuple(library.BaseTransport for library in _LIBRARIES.values()), {})
     _AsyncBaseTransport = type(
         "_AsyncBaseTransport", tuple(library.AsyncBaseTransport for library in _LIBRARIES.values()), {}
@@ -86,7 +86,8 @@ class Transport(_BaseTransport):
         while True:
             provider = failover.poll() or failover.wait()
             try:
-                return failover.response_from(provider, transport.handle_request(failover.request_to(provider)))
+                response = transport.handle_request(failover.request_to(provider))
+                return failover.response_from(provider, response)
             except library.TransportError as exc:
                 if not failover.may_continue(provider, exc):
                     raise
@@ -142,7 +143,8 @@ class _InnerTransports:
 
     def select(self, request: object) -> tuple[ModuleType, Any]:
         """Return a request's library and transport. Raises `TypeError` if the given one is from the other library."""
-        if found := self._by_request_class.get(type(request)):
+        found = self._by_request_class.get(type(request))
+        if found:
             return found
         library = next(library for kind, library in _LIBRARIES.items() if isinstance(request, kind))
         owners = [
@@ -160,7 +162,9 @@ class _InnerTransports:
         return self._by_request_class.setdefault(type(request), (library, transport))
 
     def all(self) -> Iterable[Any]:
-        return [self._given] if self._given else [transport for _, transport in self._by_request_class.values()]
+        if self._given:
+            return [self._given]
+        return [transport for _, transport in self._by_request_class.values()]
 
 
 class _HttpxFailover(Failover):
@@ -192,10 +196,12 @@ class _HttpxFailover(Failover):
         for name, value in old.headers.raw:
             if name == b"Host" and value == default_host:  # any other value was set by the caller
                 headers.append((name, url.netloc))
-            elif name.lower() != b"cookie":
+            elif name.lower() == b"cookie":
+                cookie = self.cookie_for(provider, value.decode("latin-1"))
+                if cookie:
+                    headers.append((name, cookie.encode("latin-1")))
+            else:
                 headers.append((name, value))
-            elif cookie := self.cookie_for(provider, value.decode("latin-1")):
-                headers.append((name, cookie.encode("latin-1")))
         if provider.authorization and "Authorization" not in old.headers:
             headers.append((b"Authorization", provider.authorization.encode()))
         return library.Request(old.method, url, headers=headers, stream=old.stream, extensions=old.extensions)
@@ -206,7 +212,8 @@ class _HttpxFailover(Failover):
             encoding = response.headers.encoding
             for index, (name, value) in enumerate(headers):
                 if name.lower() == b"set-cookie":
-                    headers[index] = name, self.set_cookie_from(provider, value.decode(encoding)).encode(encoding)
+                    cookie = self.set_cookie_from(provider, value.decode(encoding))
+                    headers[index] = name, cookie.encode(encoding)
             response.headers = self._library.Headers(headers)
         if response.status_code >= 500 or response.status_code == 429:
             self._remember_failure(provider)
@@ -224,10 +231,15 @@ class _HttpxFailover(Failover):
         return False
 
     def _url_at(self, provider: HttpEndpoint) -> Any:
-        """Join the provider's URL and the request's. Parsing them again would double the transport's overhead."""
+        """Join the provider's URL and the request's.
+
+        This edits the private, parsed form of a `URL`. Every public way parses it again, which would double the
+        transport's overhead.
+        """
         registered = _parse(self._library, provider)
         try:
-            url, parts = self._library.URL(registered), registered._uri_reference
+            url = self._library.URL(registered)  # a copy, because `registered` is cached
+            parts = registered._uri_reference
             path, query = self.request.extend(parts.path, parts.query or "")
             url._uri_reference = parts._replace(path=path, query=query or None)
         except (AttributeError, TypeError, ValueError):  # a release with other internals

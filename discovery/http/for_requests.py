@@ -86,7 +86,8 @@ class Adapter(HTTPAdapter):
         """Send a request. Called by `requests.Session`."""
         if not is_service_url(request.url or ""):
             return super().send(request, *args, **options)
-        options |= dict(zip(("stream", "timeout", "verify", "cert"), args, strict=False))
+        positional_names = ("stream", "timeout", "verify", "cert")  # as in `HTTPAdapter.send`
+        options |= dict(zip(positional_names, args, strict=False))
         options.pop("proxies", None)  # a proxy would hide whether a provider is reachable
         retries = self.max_retries
         used = set[HttpEndpoint]()
@@ -95,11 +96,13 @@ class Adapter(HTTPAdapter):
             try:
                 response = self._send_with_failover(request, used, options)
             except (requests.ConnectionError, requests.Timeout) as exc:
-                if (remaining := _retries_after(exc, request, retries)) is None or not _rewind(request):
+                remaining = _retries_after(exc, request, retries)
+                if remaining is None or not _rewind(request):
                     raise
                 retries = remaining
                 retries.sleep()
                 continue
+            # Retry on the response's status, with the steps of urllib3's `urlopen`.
             raw = response.raw
             raw.retries = retries
             if not retries.is_retry(method, response.status_code, "Retry-After" in response.headers):
@@ -123,12 +126,14 @@ class Adapter(HTTPAdapter):
         try:
             failover = Failover(self._balancer, request.url or "", used)
             while True:
-                provider, attempt = failover.poll() or failover.wait(), _Attempt()
+                provider = failover.poll() or failover.wait()
+                attempt = _Attempt()
                 token = _attempt.set(attempt)
                 try:
                     response = super().send(_request_to(provider, request, failover), **options)
                 except (requests.RequestException, HTTPError) as exc:
-                    if not attempt.connect_failed and not isinstance(exc, requests.exceptions.InvalidURL):
+                    nothing_was_sent = attempt.connect_failed or isinstance(exc, requests.exceptions.InvalidURL)
+                    if not nothing_was_sent:
                         used.add(provider)
                         raise
                     failover.connect_failed(provider, exc)
@@ -167,7 +172,8 @@ class _ReportsConnectFailure(urllib3.connection.HTTPConnection):
         try:
             super().connect()
         except Exception:
-            if attempt := _attempt.get():
+            attempt = _attempt.get()
+            if attempt is not None:
                 attempt.connect_failed = True
             raise
 
@@ -191,7 +197,8 @@ def _request_to(
     routed = request.copy()
     routed.prepare_url(failover.request.url_at(provider), None)
     routed.headers.pop("Proxy-Authorization", None)  # requests adds it after a redirect, for a proxy that is not used
-    if isinstance(cookie := routed.headers.get("Cookie"), str):
+    cookie = routed.headers.get("Cookie")
+    if isinstance(cookie, str):
         routed.headers["Cookie"] = failover.cookie_for(provider, cookie)
         if not routed.headers["Cookie"]:
             del routed.headers["Cookie"]
@@ -203,14 +210,19 @@ def _request_to(
 def _response_from(
     provider: HttpEndpoint, response: requests.Response, request: requests.PreparedRequest, failover: Failover
 ) -> requests.Response:
-    response.request, response.url = request, request.url or ""
+    response.request = request
+    response.url = request.url or ""
     if response.is_redirect:
         response.headers["Location"] = failover.request.redirect(provider, response.headers["Location"])
-    if "Set-Cookie" in response.headers and (original := getattr(response.raw, "_original_response", None)):
+    if "Set-Cookie" not in response.headers:
+        return response
+    # A session reads its cookies from the private `http.client` response, and not from `response.headers`.
+    original = getattr(response.raw, "_original_response", None)
+    if original:
         cookies = [failover.set_cookie_from(provider, header) for header in original.msg.get_all("Set-Cookie", ())]
-        del original.msg["Set-Cookie"]  # a session reads its cookies from here
+        del original.msg["Set-Cookie"]
         for cookie in cookies:
-            original.msg["Set-Cookie"] = cookie
+            original.msg["Set-Cookie"] = cookie  # adds a header, and replaces none
         response.cookies.clear()
         extract_cookies_to_jar(response.cookies, request, response.raw)
     return response
@@ -218,7 +230,7 @@ def _response_from(
 
 def _retries_after(error: Exception, request: requests.PreparedRequest, retries: Retry) -> Retry | None:
     """Return the retries that remain after an error, or None if the policy does not allow another."""
-    cause = error.args[0] if error.args else None
+    cause = error.args[0] if error.args else None  # requests wraps urllib3's error, which `Retry` needs
     reason = cause.reason if isinstance(cause, MaxRetryError) else cause
     if not isinstance(reason, HTTPError):  # no provider was found
         reason = ConnectTimeoutError(str(error))

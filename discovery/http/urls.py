@@ -14,8 +14,18 @@ from discovery.registry.url import DEFAULT_PORTS, SCHEME, ServiceQuery, check_na
 PREFIX = f"{SCHEME}://"
 FROM_ROOT = "%2F"
 """After the service name, which cannot contain a slash, this makes the path replace the registered one."""
-_REQUEST_URL = re.compile(rf"{PREFIX}(?:[^/?#]*@)?+([^/?#]*/[^/?#;]*)([^/?#]*)([^?#]*)(?:\?([^#]*))?", re.IGNORECASE)
-_HOST = re.compile(r"[\w.-]+|[0-9a-f.]*:[0-9a-f:.]+(?:%[\w.-]+)?")
+_REQUEST_URL = re.compile(
+    rf"{PREFIX}(?:[^/?#]*@)?+"  # credentials, which are skipped
+    r"([^/?#]*/[^/?#;]*)"  # app/Service
+    r"([^/?#]*)"  # ;key=value;other=value
+    r"([^?#]*)"  # /path
+    r"(?:\?([^#]*))?",  # ?query
+    re.IGNORECASE,
+)
+_HOST = re.compile(
+    r"[\w.-]+"  # a name or an IPv4 address
+    r"|[0-9a-f.]*:[0-9a-f:.]+(?:%[\w.-]+)?"  # an IPv6 address, with an optional zone
+)
 
 
 class HttpEndpoint(NamedTuple):
@@ -35,12 +45,13 @@ class HttpEndpoint(NamedTuple):
     authorization: str
 
     def __str__(self) -> str:
-        return printable_url(self.origin + self.path + (f"?{self.query}" if self.query else ""))
+        return printable_url(_with_query(self.origin + self.path, self.query))
 
     def relative(self, path: str) -> str | None:
         """Return what follows this endpoint's path in `path`, or None if that is outside it."""
         prefix = self.path.rstrip("/")
-        return path[len(prefix) :] if path == prefix or path.startswith(f"{prefix}/") else None
+        is_inside = path == prefix or path.startswith(f"{prefix}/")
+        return path[len(prefix) :] if is_inside else None
 
 
 class ServiceRequest(NamedTuple):
@@ -65,7 +76,8 @@ class ServiceRequest(NamedTuple):
     @classmethod
     def parse(cls, url: str) -> "ServiceRequest":
         """Parse a request URL, or raise `BadURL`."""
-        if not (match := _REQUEST_URL.match(url)):
+        match = _REQUEST_URL.match(url)
+        if not match:
             raise BadURL(f"Invalid service URL {printable_url(url)!r}. Use {PREFIX}app/Service/path")
         name, pairs, path, query = match.groups("")
         base = PREFIX + name.removesuffix(FROM_ROOT) + pairs
@@ -75,7 +87,8 @@ class ServiceRequest(NamedTuple):
                 ". Without a path, the query string or params= is taken for a metadata filter. "
                 f"To send it to the provider, use '{base};'"
             )
-            base = f"{base};{query.replace(';', '%3B').replace('/', '%2F').replace('&', ';')}"
+            escaped = query.replace(";", "%3B").replace("/", "%2F")
+            base += ";" + escaped.replace("&", ";")
             query = ""
         try:
             return cls(_parse_base(base), base, path, query, name.endswith(FROM_ROOT), hint)
@@ -86,8 +99,11 @@ class ServiceRequest(NamedTuple):
         """Return the path and query to send, given the registered ones."""
         if self.from_root:
             return self.path or "/", self.query
-        joined = f"{query}&{self.query}" if query and self.query else query or self.query
-        return path.rstrip("/") + self.path if self.path else path, joined
+        if self.path:
+            path = path.rstrip("/") + self.path
+        if query and self.query:
+            return path, f"{query}&{self.query}"
+        return path, query or self.query
 
     def url_at(self, provider: HttpEndpoint) -> str:
         """Return the URL of this request at a provider."""
@@ -110,24 +126,31 @@ class ServiceRequest(NamedTuple):
         query = parts.query
         path = provider.relative(parts.path or "/")
         if path is None or (not path and provider.path.endswith("/")):
+            # The target is outside the registered path, or lacks its final slash, so it must replace that path.
             name, separator, pairs = self.base.partition(";")
             url = name + FROM_ROOT + separator + pairs + (parts.path or "/")
         else:
             if provider.query and f"{query}&".startswith(f"{provider.query}&"):  # `url_at` adds it again
                 query = query[len(provider.query) + 1 :]
-            url = self.base + (path or (";" if query and ";" not in self.base else ""))
-        return url + (f"?{query}" if query else "") + (f"#{parts.fragment}" if parts.fragment else "")
+            url = self.base + path
+            if query and not path and ";" not in self.base:
+                url += ";"  # or `parse` would take the query string for a metadata filter
+        url = _with_query(url, query)
+        return f"{url}#{parts.fragment}" if parts.fragment else url
 
     def cookie_path(self, provider: HttpEndpoint, path: str) -> str:
         """Return the `Path` under which a client sends a cookie to the same pages as the provider's `path` does."""
         if path == "/" or not path.startswith("/"):
             return path
-        service = self.base[self.base.index("/", len(PREFIX)) :]
+        end_of_app = self.base.index("/", len(PREFIX))
+        service = self.base[end_of_app:]
         if ";" in service:  # it would end the attribute
             return "/"
-        if (rest := provider.relative(path)) is not None:
+        rest = provider.relative(path)
+        if rest is not None:
             return service + rest
-        covers_service = f"{provider.path}/".startswith(f"{path.rstrip('/')}/")
+        directory = path.rstrip("/") + "/"
+        covers_service = f"{provider.path}/".startswith(directory)
         return service if covers_service else service + FROM_ROOT + path
 
 
@@ -145,12 +168,27 @@ def http_endpoint(url: str) -> HttpEndpoint | None:
         ascii_host = host.encode("idna").decode()  # also rejects empty and overlong labels
         if parts.scheme in ("http", "https") and _HOST.fullmatch(ascii_host) and parts.port != 0:
             port = "" if parts.port in (None, DEFAULT_PORTS[parts.scheme]) else f":{parts.port}"
-            origin = f"{parts.scheme}://{f'[{host}]' if ':' in host else host}{port}"
-            login = unquote_to_bytes(f"{parts.username or ''}:{parts.password or ''}")
-            authorization = f"Basic {base64.b64encode(login).decode()}" if login != b":" else ""
-            path, query = quote(parts.path or "/", string.punctuation), quote(parts.query, string.punctuation)
-            return HttpEndpoint(origin, ascii_host, path, query, authorization)
+            url_host = f"[{host}]" if ":" in host else host
+            return HttpEndpoint(
+                origin=f"{parts.scheme}://{url_host}{port}",
+                host=ascii_host,
+                path=quote(parts.path or "/", safe=string.punctuation),
+                query=quote(parts.query, safe=string.punctuation),
+                authorization=_basic_authorization(parts.username or "", parts.password or ""),
+            )
     return None
+
+
+def _basic_authorization(username: str, password: str) -> str:
+    """Return the `Authorization` header for a URL's percent-encoded credentials, or "" if it has none."""
+    if not username and not password:
+        return ""
+    login = unquote_to_bytes(f"{username}:{password}")
+    return f"Basic {base64.b64encode(login).decode()}"
+
+
+def _with_query(url: str, query: str) -> str:
+    return f"{url}?{query}" if query else url
 
 
 @functools.lru_cache(1024)
@@ -162,8 +200,9 @@ def _parse_base(base: str) -> ServiceQuery:
             app = app.encode().decode("idna")
     name, _, pairs = segment.partition(";")
     service = check_name(unquote(name), "service", base)
+    lookup_name = "_?" + pairs.replace(";", "&")  # the filter as `lookup` takes it, after a dummy service name
     try:
-        metadata = ServiceQuery.from_name(f"_?{pairs.replace(';', '&')}").metadata if pairs else ()
+        metadata = ServiceQuery.from_name(lookup_name).metadata if pairs else ()
     except BadURL:
         raise BadURL(f"Invalid filter in {base!r}. Use Service;key=value;other=value/path?query") from None
     return ServiceQuery(check_name(app, "app", base), service, metadata)
