@@ -63,8 +63,12 @@ class RingEndpoint:
 
         A `limit` of 0 skips one tuple.
         """
-        page, cursor = self._space.read_page(template, after, limit or 1)
-        return [[plain(stored) for stored in page] if limit else [], cursor]
+        if not limit:
+            _, cursor = self._space.read_page(template, after, 1)
+            return [[], cursor]
+        page, cursor = self._space.read_page(template, after, limit)
+        tuples = [plain(stored) for stored in page]
+        return [tuples, cursor]
 
     def notify(
         self, kind: TupleEventKind | None, template: Fields, expires: float | None, limit: int
@@ -78,7 +82,11 @@ class RingEndpoint:
         entry = self._entries.get(number)
         if entry is None:
             return False
-        return {"alive": lambda: entry.alive, "renew": lambda: entry.renew(expires), "cancel": entry.cancel}[what]()
+        if what == "alive":
+            return entry.alive
+        if what == "renew":
+            return entry.renew(expires)
+        return entry.cancel()
 
     def _remember(self, *entries: Entry) -> None:
         """Record entries for `entry`, and periodically prune dead ones."""
@@ -148,6 +156,7 @@ class _EventBatches(Stream):
             pass  # there are no more now
         except RequestCanceled:
             return None
+        # The tuple of a `close` event is None.
         return [[event.kind, event.tuple and plain(event.tuple), event.missed] for event in batch]
 
     def cancel(self) -> None:

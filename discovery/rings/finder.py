@@ -28,7 +28,8 @@ MAX_PROBES = 100
 
 _HOST_AND_PORT = re.compile(
     r"(?P<bare>[^\s\[\]:]*:[^\s\[\]:]*:[^\s\[\]]*)"  # an IPv6 address without brackets
-    r"|(\[(?P<six>[^\s\[\]]+)\]|(?P<name>[^\s\[\]:]+))(:(?P<port>[0-9]{1,5}))?"
+    r"|(\[(?P<bracketed>[^\s\[\]]+)\]|(?P<name>[^\s\[\]:]+))"  # or any other host,
+    r"(:(?P<port>[0-9]{1,5}))?"  # which may have a port
 )
 
 
@@ -92,7 +93,7 @@ class _Probes:
                 result = self._responses.get(timeout=max(0.0, deadline - uptime()))
             except queue.Empty:
                 return
-            if result is None:
+            if result is None:  # from `interrupt`
                 return
             received += 1
             yield result
@@ -219,7 +220,8 @@ class RingFinger:
                 stack.enter_context(stop.calling(probes.interrupt))
             if listens:
                 try:
-                    stack.enter_context(Beacon(self.interfaces)).browse("ring", probes.on_announcement)
+                    beacon = stack.enter_context(Beacon(self.interfaces))
+                    beacon.browse("ring", probes.on_announcement)
                 except MulticastUnavailable as exc:
                     reasons.append(str(exc))
             for result in probes.results(deadline, expect_more=listens):
@@ -231,12 +233,15 @@ class RingFinger:
     def _describe_host(self, host: str) -> str:
         if host == BROADCAST:
             return f"port {self.port} of the local network"
-        _, name, port = self._address(host)
-        return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"
+        return self._address(host).place
 
     def _address(self, host: str) -> Address:
         found = _HOST_AND_PORT.fullmatch(host)
-        port = int(found["port"] or self.port) if found else 0
-        if not found or (found["port"] and not 1 <= port <= 65535):
-            raise BadAddress(f"Invalid ring address {host!r}. Expected HOST or HOST:PORT")
-        return Address(OBJECT_ID, found["bare"] or found["six"] or found["name"], port)
+        if found:
+            name = found["bare"] or found["bracketed"] or found["name"]
+            if not found["port"]:
+                return Address(OBJECT_ID, name, int(self.port))
+            port = int(found["port"])
+            if 1 <= port <= 65535:
+                return Address(OBJECT_ID, name, port)
+        raise BadAddress(f"Invalid ring address {host!r}. Expected HOST or HOST:PORT")

@@ -33,6 +33,12 @@ ServiceTuple = tuple[Any, Any, Any, Any]
 ANY_SERVICE: ServiceTuple = ("name", None, None, None)
 """The template that matches every service."""
 
+# Positions in a `ServiceTuple`.
+_NAME = 1
+_OBJECT = 2
+
+_MIN_WAIT_SECONDS = 0.01
+
 
 class Registration:
     """Keeps a service registered in a ring, on a background thread, from `start` or `with` until `close`.
@@ -65,8 +71,11 @@ class Registration:
     ) -> None:
         if not isinstance(name, str):
             raise TypeError(f"Invalid service name {name!r}. Write Registration(service, name)")
-        name = name or (service if isinstance(service, type) else type(service)).__name__
-        self.tuple: ServiceTuple = ("name", name, service, description or f"{socket.gethostname()}_{os.getpid()}")
+        if not name:
+            service_class = service if isinstance(service, type) else type(service)
+            name = service_class.__name__
+        description = description or f"{socket.gethostname()}_{os.getpid()}"
+        self.tuple: ServiceTuple = ("name", name, service, description)
         self._finger = finger or RingFinger()
         self._period = total_seconds(period, "period", error=BadTime)
         self._retry = total_seconds(retry, "retry", error=BadTime)
@@ -78,8 +87,9 @@ class Registration:
 
     def start(self) -> "Registration":
         """Start registering in the background. Use `wait` to block until the service is registered."""
-        if not isinstance(self.tuple[2], Proxy):
-            self._finger.client.lend(self.tuple[2], keep=inf)
+        service = self.tuple[_OBJECT]
+        if not isinstance(service, Proxy):
+            self._finger.client.lend(service, keep=inf)
         self._thread.start()
         return self
 
@@ -90,8 +100,10 @@ class Registration:
     def close(self) -> None:
         """Remove the service from the ring, and stop."""
         self._stopped.set()
-        if (membership := self._membership) is not None:
-            membership[2].cancel()
+        membership = self._membership  # read once, because the background thread may clear it
+        if membership is not None:
+            _, _, events = membership
+            events.cancel()  # wakes that thread, which then removes the tuple
         self._thread.join()
 
     def __enter__(self) -> "Registration":
@@ -101,9 +113,11 @@ class Registration:
         self.close()
 
     def __repr__(self) -> str:
-        return f"<Registration of {self.tuple!r}, {'in a ring' if self._registered.is_set() else 'in none'}>"
+        where = "in a ring" if self._registered.is_set() else "in none"
+        return f"<Registration of {self.tuple!r}, {where}>"
 
     def _run(self) -> None:
+        # After `close`, a member takes one more step, to leave its ring.
         while self._membership is not None or not self._stopped.is_set():
             retry_forever(self._stopped, longest=self._retry, failed=self._log_failure)(self._step)
 
@@ -116,11 +130,11 @@ class Registration:
             self._join(self._finger.lookup_ring_any(timeout=2.0, stop=self._stopped))
             until = uptime() + self._retry  # losing the ring sooner counts as a failure, so the backoff grows
         assert self._membership is not None
-        joined = False
+        is_still_member = False
         try:
-            joined = self._follow(*self._membership, until)
+            is_still_member = self._follow(*self._membership, until)
         finally:
-            if not joined:
+            if not is_still_member:
                 self._registered.clear()
                 _, _, events = self._membership
                 self._membership = None
@@ -129,8 +143,9 @@ class Registration:
     def _follow(self, ring: RemoteSpace, entry: RemoteEntry, events: RemoteEvents, until: float) -> bool:
         """Follow the ring's events. Return True at `until` and False after `close`. Raise if the ring is lost."""
         while not events.closed:
+            remaining = max(_MIN_WAIT_SECONDS, until - uptime())
             try:
-                event = events.get(min(self._period, max(0.01, until - uptime())))
+                event = events.get(min(self._period, remaining))
             except RequestExpired:
                 if self._address(ring) != self._registered_address:
                     self._finger.client.forget(ring.address)  # pooled connections use the old address
@@ -148,7 +163,7 @@ class Registration:
 
     def _address(self, ring: RemoteSpace) -> Address | None:
         """Return the service's address as seen from `ring`, or None if another process serves it."""
-        return objects.address_of(self.tuple[2], source_address_for(ring.address.host))
+        return objects.address_of(self.tuple[_OBJECT], source_address_for(ring.address.host))
 
     def _join(self, ring: RemoteSpace) -> None:
         _, name, _, description = self.tuple
@@ -162,12 +177,12 @@ class Registration:
         self._membership = ring, entry, events
         log.info("%s is registered in %r", name, ring)
         self._registered.set()
-        if self._stopped.is_set():
+        if self._stopped.is_set():  # `close` may have run before there was a stream to cancel
             events.cancel()
 
     def _log_failure(self, error: BaseException, attempt: int) -> None:
         if attempt == 1:
-            log.warning("%s is not registered in a ring, retrying: %s", self.tuple[1], error)
+            log.warning("%s is not registered in a ring, retrying: %s", self.tuple[_NAME], error)
 
 
 def find(name: str, *, finger: RingFinger | None = None, timeout: Duration | None = 5) -> Any:
@@ -184,7 +199,8 @@ def find(name: str, *, finger: RingFinger | None = None, timeout: Duration | Non
         RequestExpired: the service was not registered within `timeout` seconds.
     """
     ring = (finger or RingFinger()).lookup_ring_any()
-    return ring.read(("name", name, None, None), timeout)[2]
+    service = ring.read(("name", name, None, None), timeout)
+    return service[_OBJECT]
 
 
 def services(finger: RingFinger | None = None, timeout: Duration = 2) -> dict[str, list[ServiceTuple]]:
@@ -195,12 +211,16 @@ def services(finger: RingFinger | None = None, timeout: Duration = 2) -> dict[st
     """
     finger = finger or RingFinger()
     by_host: dict[str, list[ServiceTuple]] = {}
-    for ring in list(finger.rings(timeout)) or [finger.lookup_ring_any(timeout)]:
+    rings = list(finger.rings(timeout))
+    if not rings:
+        rings = [finger.lookup_ring_any(timeout)]  # one more search, whose error says why no ring responds
+    for ring in rings:
         for service in services_in(ring):
-            target = service[2]
+            target = service[_OBJECT]
             near = source_address_for(ring.address.host)
             where = address_of(target) if isinstance(target, Proxy) else objects.address_of(target, near)
-            by_host.setdefault((where or ring.address).host, []).append(service)
+            host = where.host if where else ring.address.host
+            by_host.setdefault(host, []).append(service)
     return by_host
 
 

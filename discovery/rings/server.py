@@ -72,9 +72,8 @@ class RingServer:
         """Listen, and announce the ring. Raise OSError if the port cannot be opened."""
         self._server.serve(RingEndpoint(self.space, self.identity), OBJECT_ID)
         if self._announce:
-            self._beacon = Beacon(
-                configured_interfaces([self._server.bound] if self._host not in WILDCARD_HOSTS else None)
-            )
+            interfaces = None if self._host in WILDCARD_HOSTS else [self._server.bound]
+            self._beacon = Beacon(configured_interfaces(interfaces))
             try:
                 self._beacon.start().announce("ring", {"port": str(self.port)}, port=self.port)
             except MulticastUnavailable as exc:

@@ -26,8 +26,11 @@ from election.durations import Duration, total_seconds
 
 __all__ = ["RemoteBatch", "RemoteEntry", "RemoteEvents", "RemoteRequest", "RemoteSpace"]
 
-FIRST_PAGE_TUPLES, MAX_PAGE_TUPLES = 1000, 16_000
+FIRST_PAGE_TUPLES = 1000
+MAX_PAGE_TUPLES = 16_000
 """Initial and maximum tuples per `read_all` page. Pages shrink if they exceed the message size limit."""
+
+_PAGE_SHRINK_FACTOR = 8
 
 
 class RemoteSpace:
@@ -50,7 +53,8 @@ class RemoteSpace:
     def write(self, fields: Fields, expires: Expiry = None) -> "RemoteEntry":
         """See `TupleSpace.write`. A renewer stays in this process, and the ring calls it remotely."""
         renewer = self._remote_expiry(expires)
-        return RemoteEntry(self, self._call("write", plain(freeze(fields)), renewer), fields)
+        number = self._call("write", plain(freeze(fields)), renewer)
+        return RemoteEntry(self, number, fields)
 
     def write_all(self, tuples: Iterable[Fields], expires: Duration | None = None) -> "list[RemoteEntry]":
         """Write tuples in order, in one message. If any is invalid, none is written."""
@@ -110,16 +114,20 @@ class RemoteSpace:
             try:
                 page = self._call("read_all", pattern, after, wanted)
             except CannotTravel:
-                if wanted <= 1 and not skip:
+                if wanted > 1:
+                    size = max(1, wanted // _PAGE_SHRINK_FACTOR)
+                elif skip:
+                    size = 0  # a page of 0 skips one tuple
+                else:
                     raise
-                size = max(1, wanted // 8) if wanted > 1 else 0  # a page of 0 skips one tuple
                 continue
             tuples, cursor = _parse_page(page, after)
             found += tuples
             if cursor is None:
                 break
             after = cursor
-            size = min(2 * size or 1, MAX_PAGE_TUPLES)
+            doubled = max(1, 2 * size)
+            size = min(doubled, MAX_PAGE_TUPLES)
         return found
 
     def notify(
@@ -153,7 +161,7 @@ class RemoteSpace:
             except CannotTravel:  # the server has put them back
                 if wanted <= 1:
                     raise
-                wanted = max(1, wanted // 8)
+                wanted = max(1, wanted // _PAGE_SHRINK_FACTOR)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, RemoteSpace) and (self.identity, self.address) == (other.identity, other.address)
@@ -169,10 +177,11 @@ class RemoteSpace:
 
     def _request(self, method: str, template: Fields, timeout: Duration | None) -> "RemoteRequest":
         timeout = total_seconds(timeout, "timeout", error=BadTime)
-        within = None if timeout is None or type(timeout) not in (int, float) else timeout + RESPONSE_GRACE_SECONDS
-        return RemoteRequest(
-            Call(self._client, self.address, method, [_remote_template(template), timeout], within=within)
-        )
+        within = None
+        if timeout is not None and type(timeout) in (int, float):  # the ring rejects an invalid timeout
+            within = timeout + RESPONSE_GRACE_SECONDS
+        call = Call(self._client, self.address, method, [_remote_template(template), timeout], within=within)
+        return RemoteRequest(call)
 
     def _remote_expiry(self, expires: Expiry) -> Any:
         if expires is None or isinstance(expires, int | float | timedelta | str):
@@ -282,7 +291,7 @@ class RemoteEvents:
 
     def __init__(self, stream: RemoteStream) -> None:
         self._stream = stream
-        self._events: list[TupleEvent] = []
+        self._events: list[TupleEvent] = []  # unread events of the current batch, in reverse order
         self.closed = False
 
     def get(self, timeout: Duration | None = None) -> TupleEvent:
@@ -301,8 +310,10 @@ class RemoteEvents:
                 batch = self._stream.next_batch(timeout)
             except TimeoutError:
                 raise RequestExpired(f"No event arrived in {timeout} s") from None
+            if not batch:  # the stream has ended
+                batch = [["close", None]]
             try:
-                self._events = [TupleEvent(*event) for event in reversed(batch or [["close", None]])]
+                self._events = [TupleEvent(*event) for event in reversed(batch)]
             except TypeError as exc:
                 self.drop()
                 raise BadMessage(f"Received malformed events: {exc}") from exc
@@ -363,8 +374,10 @@ def _are_tuples(answer: Any) -> bool:
 def _remote_template(template: Fields) -> Stored:
     """Return a template that the server can evaluate. Raise `CannotTravel` if it contains a custom matcher."""
     pattern = freeze(template, BadTemplate)
-    for wanted in pattern.values() if isinstance(pattern, dict) else pattern:
+    values = pattern.values() if isinstance(pattern, dict) else pattern
+    for wanted in values:
         kind = type(wanted)
-        if kind not in SCALAR_TYPES and kind is not ForeignPattern and callable(getattr(kind, "matches", None)):
+        is_built_in = kind in SCALAR_TYPES or kind is ForeignPattern
+        if not is_built_in and callable(getattr(kind, "matches", None)):
             raise CannotTravel(f"{wanted!r} cannot be sent: custom matchers only work in a local space")
     return plain(pattern)

@@ -9,6 +9,8 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T", bound=Hashable)
 
+_SPARE_ENTRIES = 64  # so that a small heap is not rebuilt all the time
+
 
 class Deadlines(Generic[T]):
     """A heap with at most one deadline per item.
@@ -19,20 +21,20 @@ class Deadlines(Generic[T]):
 
     def __init__(self) -> None:
         self._latest: dict[T, int] = {}  # item -> sequence number of its current heap entry
-        self._heap: list[tuple[float, int, T]] = []
+        self._heap: list[tuple[float, int, T]] = []  # (deadline, sequence number, item)
         self._count = 0
         self.next = inf  # no item is due before this time
 
     def set(self, item: T, when: float) -> None:
         """Set or replace the item's deadline; infinity means none."""
         if when == inf:
-            return self.drop(item)
+            self.drop(item)
+            return
         self._count += 1
         self._latest[item] = self._count
         heapq.heappush(self._heap, (when, self._count, item))
         self._compact()
         self.next = self._heap[0][0]
-        return None
 
     def drop(self, item: T) -> None:
         """Remove the item's deadline, if it has one."""
@@ -51,6 +53,6 @@ class Deadlines(Generic[T]):
         return None
 
     def _compact(self) -> None:
-        if len(self._heap) > 2 * len(self._latest) + 64:
-            self._heap = [entry for entry in self._heap if self._latest.get(entry[2]) == entry[1]]
+        if len(self._heap) > 2 * len(self._latest) + _SPARE_ENTRIES:
+            self._heap = [(when, number, item) for when, number, item in self._heap if self._latest.get(item) == number]
             heapq.heapify(self._heap)

@@ -98,7 +98,8 @@ class Entry(Item):
 
     def __repr__(self) -> str:
         remaining = "no expiry" if self.expires == inf else f"{self.expires - self.space.now():.1f} s left"
-        return f"<Entry {self.stored!r}, {remaining if self.alive else 'gone'}>"
+        status = remaining if self.alive else "gone"
+        return f"<Entry {self.stored!r}, {status}>"
 
 
 def seconds_or_forever(value: Any) -> float:
@@ -130,17 +131,20 @@ def call_renewer(renewer: Renewer, stored: Stored) -> tuple[float, Renewer | Non
     if response is False:
         return 0.0, None
     seconds = seconds_or_forever(response)
-    return seconds, None if seconds in (0, inf) else renewer
+    if seconds in (0, inf):
+        return seconds, None
+    return seconds, renewer
 
 
 def _accepts_tuple(renew: Callable[..., Any]) -> bool:
-    unevaluated: dict[str, Any] = {}
+    """Return whether `renew` can be called with one argument."""
+    options: dict[str, Any] = {}
     if sys.version_info >= (3, 14):  # annotations may refer to TYPE_CHECKING imports
         from annotationlib import Format
 
-        unevaluated["annotation_format"] = Format.STRING
+        options["annotation_format"] = Format.STRING
     try:
-        inspect.signature(renew, **unevaluated).bind(())
+        inspect.signature(renew, **options).bind(())
     except (TypeError, ValueError):
         return False
     return True

@@ -45,8 +45,8 @@ class _Table(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self.all: OrderedDict[int, T] = OrderedDict()
-        self.fields: dict[Any, dict[Any, T | OrderedDict[int, T]]] = {}
+        self.all: OrderedDict[int, T] = OrderedDict()  # by number
+        self.fields: dict[Any, dict[Any, T | OrderedDict[int, T]]] = {}  # field -> value -> one item, or a bucket
 
     def insert(self, values: dict[Any, T | OrderedDict[int, T]], field: Any, item: T) -> None:
         value = item.stored[field]
@@ -54,7 +54,7 @@ class _Table(Generic[T]):
         bucket = values.setdefault(key, item)
         if isinstance(bucket, OrderedDict):
             bucket[item.number] = item
-        elif bucket is not item:
+        elif bucket is not item:  # the second item with this value
             values[key] = OrderedDict(((bucket.number, bucket), (item.number, item)))
 
     def discard(self, field: Any, item: T) -> None:
@@ -78,8 +78,10 @@ class _Table(Generic[T]):
         # An unhashable value can equal a hashable one: {1} == frozenset({1}).
         found: list[Collection[T]] = []
         for bucket in (values.get(value), values.get(_UNHASHABLE)):
-            if bucket is not None:
-                found.append(bucket.values() if isinstance(bucket, OrderedDict) else (bucket,))
+            if bucket is None:
+                continue
+            items = bucket.values() if isinstance(bucket, OrderedDict) else (bucket,)
+            found.append(items)
         return found
 
 
@@ -134,6 +136,7 @@ class TemplateIndex(Generic[W]):
     """Finds the waiting requests or listeners that may match a new tuple. Each is indexed by its first literal."""
 
     def __init__(self) -> None:
+        # shape -> field -> value -> number -> item. A template with no literal has None as its field and its value.
         self._tables: dict[Shape, dict[Any, dict[Any, OrderedDict[int, W]]]] = {}
         self.size = 0  # an attribute, since each write reads it
 
@@ -149,7 +152,9 @@ class TemplateIndex(Generic[W]):
     def add(self, item: W) -> None:
         field, value = _first_literal(item.template)
         table = self._tables.setdefault(item.template.shape, {})
-        table.setdefault(field, {}).setdefault(value, OrderedDict())[item.number] = item
+        values = table.setdefault(field, {})
+        bucket = values.setdefault(value, OrderedDict())
+        bucket[item.number] = item
         self.size += 1
 
     def remove(self, item: W) -> None:
@@ -169,10 +174,10 @@ class TemplateIndex(Generic[W]):
         buckets: list[Iterable[W]] = []
         for field, values in self._tables.get(shape(stored), {}).items():
             value = None if field is None else stored[field]
-            if hashable(value):
-                buckets += [values[value].values()] if value in values else []
-            else:
+            if not hashable(value):  # it cannot be looked up, and may equal any literal
                 buckets += [bucket.values() for bucket in values.values()]
+            elif value in values:
+                buckets.append(values[value].values())
         return _merged(buckets)
 
 

@@ -28,7 +28,8 @@ class ThreadPool(Generic[T]):
         self._work = work
         self._max_threads = max_threads
         self._queue: deque[T] = deque()
-        self._threads = self._idle = 0
+        self._threads = 0
+        self._idle = 0  # how many of the threads are not in `work`
         self._added = threading.Condition()
 
     def add(self, items: Iterable[T]) -> bool:
@@ -42,7 +43,8 @@ class ThreadPool(Generic[T]):
             try:
                 while self._threads < self._max_threads and self._idle < len(self._queue):
                     threading.Thread(target=self._run, name="tuplespace-renewer", daemon=True).start()
-                    self._threads, self._idle = self._threads + 1, self._idle + 1
+                    self._threads += 1
+                    self._idle += 1
             except RuntimeError:
                 pass  # thread limit reached; existing threads drain the queue
             return not self._queue or self._threads > 0
@@ -51,7 +53,8 @@ class ThreadPool(Generic[T]):
         while True:
             with self._added:
                 if not self._added.wait_for(lambda: self._queue, IDLE_TIMEOUT_SECONDS):
-                    self._threads, self._idle = self._threads - 1, self._idle - 1
+                    self._threads -= 1
+                    self._idle -= 1
                     return
                 self._idle -= 1
                 item = self._queue.popleft()

@@ -94,7 +94,9 @@ class Request(Waiter, Holding):
         A request that is still pending stays active.
         """
         timeout = total_seconds(seconds, "seconds", error=BadTime)
-        return self.answered is None or self._space._wait(self.answered, timeout)
+        if self.answered is None:  # it never had to wait
+            return True
+        return self._space._wait(self.answered, timeout)
 
     def result(self) -> Any:
         """Wait for the tuple and return it. Raises `RequestExpired`, `RequestCanceled` or `BadTemplate`."""
@@ -141,7 +143,8 @@ class Request(Waiter, Holding):
             log.exception("the callback of %r raised", self)
 
     def __repr__(self) -> str:
-        return f"<Request to {'take' if self.takes else 'read'} {self.template.pattern!r}, {self.state}>"
+        verb = "take" if self.takes else "read"
+        return f"<Request to {verb} {self.template.pattern!r}, {self.state}>"
 
 
 class BatchRequest(Batch, Holding):
@@ -192,4 +195,5 @@ class EventStream(BoundedStream[TupleEvent], EventListener):
 
     def __repr__(self) -> str:
         what = self.kind or "every event"
-        return f"<EventStream of {what} for {self.template.pattern!r}, {'closed' if self.closed else 'open'}>"
+        status = "closed" if self.closed else "open"
+        return f"<EventStream of {what} for {self.template.pattern!r}, {status}>"

@@ -53,7 +53,7 @@ class TupleSpace:
         self._background = background
         self._state: SpaceState[Request, EventStream] = SpaceState()
         self._lock = threading.Lock()
-        self._notifier = _Notifier(self)
+        self._notifier = _Notifier(self)  # entered before the lock, so that it exits after the lock is released
         self._wake = threading.Condition(self._lock)
         self._sweeper: threading.Thread | None = None
         self._sweeper_wakes = inf  # when the background thread runs next; -inf while it runs
@@ -135,10 +135,11 @@ class TupleSpace:
         _check_limit(limit)
         with self._notifier, self._lock:
             now = self._settle()
-            items = self._state.find_all(wanted, now, after, None if limit is None else limit + 1)
+            one_more = None if limit is None else limit + 1  # an extra item shows that there is another page
+            items = self._state.find_all(wanted, now, after, one_more)
         page = items[:limit]
         tuples = [thaw(item.stored) for item in page]
-        if len(items) == len(page):  # we asked for one item more than the limit, and there was none
+        if len(items) == len(page):
             return tuples, None
         if not page:  # the limit is 0
             return tuples, after
@@ -262,11 +263,14 @@ class TupleSpace:
     def _wait(self, answered: threading.Event, seconds: float | None) -> bool:
         """Wait for a request. If the background thread could not be started, do its work here periodically."""
         remaining = inf if seconds is None else seconds
-        while self._sweeper_missing and remaining > 0 and not answered.wait(min(_THREAD_RETRY_SECONDS, remaining)):
+        while self._sweeper_missing and remaining > 0:
+            if answered.wait(min(_THREAD_RETRY_SECONDS, remaining)):
+                break
             remaining -= _THREAD_RETRY_SECONDS
             with self._notifier, self._lock:
                 self._settle()
-        return answered.wait(None if remaining == inf else max(0.0, remaining))
+        timeout = None if remaining == inf else max(0.0, remaining)
+        return answered.wait(timeout)
 
     def _confirm(self, request: Request) -> None:
         with self._notifier, self._lock:
@@ -370,15 +374,20 @@ class TupleSpace:
             with self._notifier, self._lock:
                 self._settle()
                 due, self._state.due_renewals = self._state.due_renewals, []
-            stuck = not self._renewals.add(due)
+            needs_renewer_thread = not self._renewals.add(due)
             with self._lock:
                 wakes = self._state.next_due
-                if wakes == -inf:
+                if wakes == -inf:  # another renewal is already due
                     continue
                 self._sweeper_wakes = wakes
                 pause = _IDLE_TIMEOUT_SECONDS if wakes == inf else max(0.0, wakes - self.now())
-                woken = self._state.closed or self._wake.wait(min(pause, _THREAD_RETRY_SECONDS) if stuck else pause)
-                if self._state.closed or (wakes == inf and not woken and not stuck):
+                if needs_renewer_thread:
+                    pause = min(pause, _THREAD_RETRY_SECONDS)
+                was_woken = False
+                if not self._state.closed:
+                    was_woken = self._wake.wait(pause)
+                has_work = wakes != inf or was_woken or needs_renewer_thread
+                if self._state.closed or not has_work:
                     self._sweeper = None
                     self._sweeper_wakes = inf
                     return

@@ -52,7 +52,8 @@ class Item:
         self.renewal_lead = 0.0  # the renewer is called this many seconds before `expires`
         self.renewer: Any = None  # opaque here; `TupleSpace` calls it
         self.holder: Any = None  # the `Waiter` or `Batch` that holds, and so hides, the tuple
-        self.listed = self.renewing = False
+        self.listed = False  # whether the tuple is in the space
+        self.renewing = False  # whether its renewer is due, and has not responded yet
 
 
 class Waiter:
@@ -74,7 +75,7 @@ class EventListener:
     """A subscription to events that match `template`. A `kind` of None means all kinds."""
 
     number: int  # set by `SpaceState.listen`
-    listed = False
+    listed = False  # whether the subscription is active
 
     def __init__(self, kind: TupleEventKind | None, template: Template) -> None:
         self.kind = kind
@@ -127,7 +128,10 @@ class SpaceState(Generic[W, L]):
 
     def settle(self, now: float) -> None:
         """Expire overdue tuples, requests and listeners, and queue due renewals."""
-        while self.deadlines.next <= now and (due := self.deadlines.pop(now)) is not None:
+        while self.deadlines.next <= now:
+            due = self.deadlines.pop(now)
+            if due is None:  # only stale deadlines were left
+                break
             if isinstance(due, Item):
                 if due.renewer is None:
                     self._remove(due, "delete")
@@ -168,20 +172,23 @@ class SpaceState(Generic[W, L]):
         """
         if item.listed and item.renewer is renewer and item.renewing:
             late = item.expires <= now
-            self._set_lifetime(item, max(now, item.expires) if seconds else item.expires, seconds, next_renewer)
+            # An extension starts now if it is late. A refusal (0 seconds) keeps the current expiry.
+            start = max(now, item.expires) if seconds else item.expires
+            self._set_lifetime(item, start, seconds, next_renewer)
             if late and item.holder is None:
                 self._offer(item, now)
 
     def withdraw(self, item: Item, now: float) -> bool:
         """Remove a tuple. Return False if it is gone or held by a take. A held tuple expires if it is put back."""
-        if item.listed and item.holder is not None:
+        if not item.listed:
+            return False
+        if item.holder is not None:
             item.expires = now
             item.renewer = None
             item.renewing = False
-        elif item.listed:
-            self._remove(item, "delete")
-            return True
-        return False
+            return False
+        self._remove(item, "delete")
+        return True
 
     def find_all(self, template: Template, now: float, after: int = -1, limit: int | None = None) -> list[Item]:
         """Return the tuples that match and have a number above `after`, oldest first, at most `limit` of them."""
@@ -196,14 +203,16 @@ class SpaceState(Generic[W, L]):
         if self.closed:
             raise _closed_error()
         for item in self._visible(waiter.template, now):
-            return self._serve(waiter, item)
+            self._serve(waiter, item)  # with the oldest match
+            return
         if seconds == 0:
             waiter.state = "failed"
             waiter.error = RequestExpired(f"No tuple matches {waiter.template.pattern!r}")
-            return None
+            return
         waiter.number = next(self._numbers)
-        (self.takers if waiter.takes else self.readers).add(waiter)
-        return self.deadlines.set(waiter, now + seconds)
+        queue = self.takers if waiter.takes else self.readers
+        queue.add(waiter)
+        self.deadlines.set(waiter, now + seconds)
 
     def confirm(self, waiter: W) -> None:
         """Remove the tuple that a take holds, if it holds one."""
@@ -217,7 +226,7 @@ class SpaceState(Generic[W, L]):
             return False
         item = waiter.entry
         error = RequestCanceled(f"{waiter!r} was canceled")
-        if item is None:
+        if item is None:  # it is still waiting
             self._fail(waiter, error)
         else:
             waiter.state = "failed"
@@ -292,7 +301,9 @@ class SpaceState(Generic[W, L]):
         if item.expires <= now:
             return
         for queue in (self.readers, self.takers):
-            for waiter in list(queue.candidates(item.stored)) if queue else ():
+            if not queue:
+                continue
+            for waiter in list(queue.candidates(item.stored)):
                 try:
                     fits = waiter.template.fits(item.stored)
                 except BadTemplate as exc:  # the request fails, and not the write
@@ -328,7 +339,8 @@ class SpaceState(Generic[W, L]):
         self.answered.append(waiter)
 
     def _dequeue(self, waiter: W) -> None:
-        (self.takers if waiter.takes else self.readers).remove(waiter)
+        queue = self.takers if waiter.takes else self.readers
+        queue.remove(waiter)
         self.deadlines.drop(waiter)
 
     def _set_lifetime(self, item: Item, start: float, seconds: float, renewer: Any) -> None:

@@ -52,7 +52,9 @@ class BoundedStream(Generic[E]):
                 raise RequestExpired(f"No event arrived in {timeout} s from {self!r}")
             if not self._events:
                 raise RequestCanceled(f"{self!r} has ended")
-            event, missed, self._missed = self._events.popleft(), self._missed, 0
+            event = self._events.popleft()
+            missed = self._missed
+            self._missed = 0
             return event._replace(missed=missed) if missed else event
 
     def __iter__(self) -> Iterator[E]:

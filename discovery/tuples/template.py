@@ -72,14 +72,15 @@ class Template:
         self.shape = shape(self.pattern)
         self.literals: list[tuple[int | str, Any]] = []
         self._tests: list[tuple[Any, Callable[[Any], bool]]] = []
-        for field, wanted in self.pattern.items() if isinstance(self.pattern, dict) else enumerate(self.pattern):
+        fields = self.pattern.items() if isinstance(self.pattern, dict) else enumerate(self.pattern)
+        for field, wanted in fields:
             if wanted is None:
                 continue
-            plain = type(wanted) in SCALAR_TYPES
-            test = None if plain else _pattern_predicate(wanted)
-            if test is None:
+            is_scalar = type(wanted) in SCALAR_TYPES
+            test = None if is_scalar else _pattern_predicate(wanted)
+            if test is None:  # a literal
                 test = _equality_predicate(wanted)
-                if plain or hashable(wanted):
+                if is_scalar or hashable(wanted):
                     self.literals.append((field, wanted))
             self._tests.append((field, test))
 
@@ -113,16 +114,22 @@ def _pattern_predicate(wanted: Any) -> Callable[[Any], bool] | None:
             return lambda value: value is int or (isinstance(value, int) and not isinstance(value, bool))
         return lambda value: value is wanted or isinstance(value, wanted)
     if isinstance(wanted, range):
-        # Whole numbers only, because `0.5 in range(10**9)` is a linear scan.
-        return lambda value: (
-            (type(value) is int or (type(value) is float and value.is_integer())) and (int(value) in wanted)
-        )
+        return _range_predicate(wanted)
     if isinstance(wanted, re.Pattern):
         return lambda value: isinstance(value, type(wanted.pattern)) and wanted.search(value) is not None
     # Check the class, because a remote proxy appears to have every attribute.
     if callable(getattr(type(wanted), "matches", None)):
         return lambda value: bool(wanted.matches(value))
     return None
+
+
+def _range_predicate(wanted: range) -> Callable[[Any], bool]:
+    def contains(value: Any) -> bool:
+        if type(value) is float:  # only an int may be looked up, because `0.5 in range(10**9)` is a linear scan
+            return value.is_integer() and int(value) in wanted
+        return type(value) is int and value in wanted
+
+    return contains
 
 
 def _equality_predicate(wanted: Any) -> Callable[[Any], bool]:
