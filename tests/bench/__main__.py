@@ -28,7 +28,8 @@ def verdict(figure: str, ratio: str, aim: str) -> str:
 table = Table("what", "figure", "ratio", "aim", "", title="benchmarks", title_justify="left", box=None)
 progress = Console(stderr=True)
 crashed = []
-for name in track(names, "measuring", console=progress, transient=True):
+# A refresh thread would add to the CPU time that several benchmarks measure in this process.
+for name in track(names, "measuring", console=progress, transient=True, auto_refresh=False):
     try:
         for row in importlib.import_module(f"tests.bench.{name}").rows():
             progress.print(f"  {row[0]}: {row[1]}")
