@@ -9,6 +9,7 @@ from discovery.registry.registry import Registry
 from election.runtime.forks import ProcessLocal
 
 T = TypeVar("T", bound=type)
+_MAX_DESCRIPTION_LENGTH = 200
 _registry: Registry | None = None
 _pending: list[tuple[type, str]] = []  # (class, description) pairs that await a default registry
 _lock = ProcessLocal(threading.Lock)
@@ -51,7 +52,8 @@ def distributable(cls: T) -> T:
 
     Registration is deferred until there is a default registry, so importing the module does not touch the network.
     """
-    description = (cls.__doc__ or "").strip().partition("\n")[0][:200]
+    first_line = (cls.__doc__ or "").strip().partition("\n")[0]
+    description = first_line[:_MAX_DESCRIPTION_LENGTH]
     with _lock.get():
         registry = _registry
         if registry is None:

@@ -31,8 +31,9 @@ class StandardRecords:
         """Publish or withdraw the records. After `close`, they stay withdrawn."""
         with self._lock:
             if visible and not self._closed:
-                with contextlib.suppress(MulticastUnavailable):  # the registry is closing
-                    self._announcement = self._announcement or self._publish()
+                if not self._announcement:
+                    with contextlib.suppress(MulticastUnavailable):  # the registry is closing
+                        self._announcement = self._publish()
             elif self._announcement:
                 self._announcement.withdraw()
                 self._announcement = None
@@ -60,8 +61,12 @@ class StandardPublisher:
         """
         if type_ is None and not hostname:
             return None
-        type_ = service_type(LEADER_TYPE if type_ is None else type_)
-        alias = local_hostname(f"{name}-leader.local" if hostname is True else hostname) if hostname else ""
+        if type_ is None:
+            type_ = LEADER_TYPE
+        type_ = service_type(type_)
+        if hostname is True:
+            hostname = f"{name}-leader.local"
+        alias = local_hostname(hostname) if hostname else ""
         host, port, path = _endpoint(url)
         addresses = [] if local_url(url) else _addresses(host)
         with self._starting:
@@ -83,9 +88,12 @@ class StandardPublisher:
 
 def _endpoint(url: str) -> tuple[str, int, str]:
     """Return the host, port and path of a URL or `host:port`."""
+    if "://" not in url:
+        url = f"//{url}"
     with contextlib.suppress(ValueError):
-        parts = urlsplit(url if "://" in url else f"//{url}")
-        if parts.hostname and (port := parts.port or DEFAULT_PORTS.get(parts.scheme)):
+        parts = urlsplit(url)
+        port = parts.port or DEFAULT_PORTS.get(parts.scheme)
+        if parts.hostname and port:
             return parts.hostname, port, parts.path
     raise BadAnnouncement("service_type and hostname need a url with a host and a port, e.g. http://192.0.2.7:8080/")
 
@@ -95,7 +103,7 @@ def _addresses(host: str) -> list[str]:
     if host == socket.gethostname().lower():
         return []
     try:
-        found = [str(info[4][0]) for info in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+        found = [str(sockaddr[0]) for *_, sockaddr in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
     except (OSError, UnicodeError) as exc:
         raise BadAnnouncement(f"Cannot resolve {host!r} ({exc}). Use an IP address in url") from exc
     return [ip for ip in dict.fromkeys(found) if not (ip_address(ip).is_loopback or ip_address(ip).is_unspecified)]

@@ -63,8 +63,10 @@ class Finder:
         self._start = start
         self._interfaces = interfaces
         self._pending: dict[Call, Address] = {}  # each dict operation is atomic, so there is no lock
-        self._probed: set[Server] = set()
-        self._losses = 0  # counts lost servers, so that a thread can detect a loss that raced with it
+        self._probed: set[Server] = set()  # the servers that have a probe thread
+        # `forget` probes a lost server only if it has pending calls, so it misses a call that is just starting. It
+        # therefore counts each loss first. A thread that sees the count change across its own step starts the probe.
+        self._losses = 0
 
     def receive(self, offer: Offer, source: str, verified: bool) -> None:
         """Add another process's offer to the view, with the addresses at which this host can reach it.
@@ -74,7 +76,8 @@ class Finder:
             source: the packet's source address, or empty if a ring or store relayed it.
             verified: see `ServiceView.put`.
         """
-        routed = () if source or len(offer.hosts) < 2 else with_specific_route(offer.hosts)
+        needs_routes = not source and len(offer.hosts) > 1
+        routed = with_specific_route(offer.hosts) if needs_routes else ()
         known = self.view.get(offer.name)
         seen = offer.resolved(source, local_interfaces(self._interfaces), routed)
         if seen is None:
@@ -82,15 +85,18 @@ class Finder:
         if seen.local_url and not self._is_on_this_host(offer, source):
             seen = seen.from_another_host([*seen.hosts, *offer.hosts])
         self.view.put(seen, verified)
-        before = known.endpoints if known and seen.has_same_owner(known) else []
-        if seen.endpoints != before:
-            for server in {*before[:1], *seen.endpoints[:1]}:
+        old_endpoints = known.endpoints if known and seen.has_same_owner(known) else []
+        if seen.endpoints != old_endpoints:
+            # Proxies name a server by its first endpoint, and existing ones still have the old name.
+            for server in {*old_endpoints[:1], *seen.endpoints[:1]}:
                 self.client.follow(server, seen.endpoints)
 
     def _is_on_this_host(self, offer: Offer, source: str) -> bool:
         """Return whether an offer's provider shares our loopback interface."""
-        if offer.loopback_id and (ours := loopback_id()):
-            return offer.loopback_id == ours
+        if offer.loopback_id:
+            ours = loopback_id()
+            if ours:
+                return offer.loopback_id == ours
         if source:
             return is_this_host(source)
         if not all(map(is_loopback, offer.hosts)):
@@ -125,7 +131,8 @@ class Finder:
         That is the case if `maybe_executed` is False or the server has no such object. After any other error, a retry
         could run the call twice.
         """
-        if replacement := self.view.replacement(proxy._wanted, str(proxy._address)):
+        replacement = self.view.replacement(proxy._wanted, str(proxy._address))
+        if replacement:
             proxy._address = remote_address(replacement.url) or proxy._address
         tried: set[Address] = set()
         while True:
@@ -140,7 +147,7 @@ class Finder:
             except NoSuchObject as exc:
                 if not was_rejected(exc, address.object_id):
                     raise  # the method itself raised it
-                self._suspect(lambda other, url=str(address): other.service.url == url)  # type: ignore[misc]
+                self._suspect_url(str(address))
                 error = exc
             tried.add(address)
             with contextlib.suppress(DiscoveryError):
@@ -156,10 +163,15 @@ class Finder:
 
     def lost(self, address: Address) -> None:
         """Evict all offers of an unreachable server until they are announced again."""
-        self.view.note_unreachable(address[1:])
-        self._suspect(lambda offer: offer.server == address[1:])
+        server = (address.host, address.port)
+        self.view.note_unreachable(server)
+        self._suspect(lambda offer: offer.server == server)
+
+    def _suspect_url(self, url: str) -> None:
+        self._suspect(lambda offer: offer.service.url == url)
 
     def _suspect(self, suspect: Callable[[Offer], bool]) -> None:
+        """Evict the offers that `suspect` selects, until they are announced again."""
         for known in self.view.offers():
             if suspect(known):
                 self.forget(known.name)
@@ -171,16 +183,17 @@ class Finder:
         self._pending[call] = address
         try:
             if losses != self._losses:  # this server may have been lost just before the call was recorded
-                self._probe(address[1:])
+                self._probe((address.host, address.port))
             result = call.result()
             if call.held:
                 call.confirm()
             return result
         except CallTimeout:
-            self._probe(address[1:])  # the method may be slow, or its process may be paused
+            self._probe((address.host, address.port))  # the method may be slow, or its process may be paused
             raise
         except RequestCanceled:
-            if call in self._pending:
+            was_aborted = call not in self._pending  # `_abort_calls` removes a call before it cancels it
+            if not was_aborted:
                 raise  # the method itself raised it
             text = f"{address.host}:{address.port} has stopped announcing and is unresponsive"
             raise ConnectionLost(text, maybe_executed=True) from None
@@ -214,16 +227,17 @@ class Finder:
             log.warning("cannot probe %s:%s: %s", *server, exc)
 
     def _has_pending_calls(self, server: Server) -> bool:
-        return any(address[1:] == server for address in list(self._pending.values()))
+        return any((address.host, address.port) == server for address in list(self._pending.values()))
 
     def _abort_if_unresponsive(self, server: Server) -> None:
         """Probe a server while it is unannounced and has pending calls. Abort those calls if a probe fails.
 
         An answer counts as a heartbeat: a provider whose methods hold the GIL misses probes, but its calls return.
         """
-        losses, address = -1, Address("-", *server)  # no such object, but any response proves liveness
+        address = Address("-", *server)  # no such object, but any response proves liveness
+        losses = -1  # differs from any count, so the loop runs at least once
         try:
-            while losses != self._losses or not self.view.knows_server(server):
+            while self._may_be_lost(server, losses):
                 losses = self._losses
                 pause = self.probe_timeout
                 if not self._responds(address, (ConnectionLost,)):
@@ -238,13 +252,19 @@ class Finder:
                 threading.Event().wait(pause)
         finally:
             self._probed.discard(server)
-        if losses != self._losses or not self.view.knows_server(server):  # a call may have started after the last check
+        if self._may_be_lost(server, losses):  # a call may have started after the last check
             self._probe(server)
+
+    def _may_be_lost(self, server: Server, losses: int) -> bool:
+        """Return whether a server is unannounced, or any server was lost since `_losses` had the value `losses`."""
+        return losses != self._losses or not self.view.knows_server(server)
 
     def _abort_calls(self, server: Server) -> None:
         for call, address in list(self._pending.items()):
-            if address[1:] == server and self._pending.pop(call, None) is not None:
-                call.cancel()
+            if (address.host, address.port) == server:
+                was_pending = self._pending.pop(call, None) is not None
+                if was_pending:
+                    call.cancel()
 
     def _responds(self, address: Address, failures: tuple[type[Exception], ...]) -> bool:
         """Call a nonexistent method, and return False if that raises one of `failures`."""

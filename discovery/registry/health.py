@@ -29,6 +29,15 @@ STARTUP_POLL_SECONDS = 0.25
 NOT_CHECKED_YET = "waiting for the first health check"
 log = logging.getLogger("discovery")
 
+# Columns and values of the socket tables in /proc/net. See proc_net(5).
+_TCP_STATE_COLUMN = 3
+_TCP_QUEUES_COLUMN = 4
+_TCP_INODE_COLUMN = 9
+_TCP_LISTENING = "0A"
+_UNIX_FLAGS_COLUMN = 3
+_UNIX_INODE_COLUMN = 6
+_UNIX_LISTENING = "00010000"
+
 Check = Callable[[], object] | str
 """A function, an `http://` or `https://` URL, a path on the service's own URL, or `tcp://host:port`."""
 
@@ -69,7 +78,8 @@ class HealthMonitor:
         self._interval = to_seconds(interval, "check_interval", positive=True, maximum=MAX_CHECK_SECONDS, error=BadTime)
         self._timeout = to_seconds(timeout, "check_timeout", positive=True, maximum=MAX_CHECK_SECONDS, error=BadTime)
         check_number(failures, "check_failures", minimum=1, integer=True, error=ValueError)
-        self._service, self._probe = service, _make_probe(check, url, self._timeout, authority)
+        self._service = service
+        self._probe = _make_probe(check, url, self._timeout, authority)
         self._is_address = isinstance(check, str)
         self._failure_limit = failures
         self._health = _Health.UNCHECKED
@@ -107,7 +117,8 @@ class HealthMonitor:
         while not self._stopped.is_set():
             refused = isinstance(self._check(), ConnectionRefusedError)
             is_starting = refused and self._is_address and not self._has_passed
-            self._stopped.wait(min(self._interval, STARTUP_POLL_SECONDS) if is_starting else self._interval)
+            pause = min(self._interval, STARTUP_POLL_SECONDS) if is_starting else self._interval
+            self._stopped.wait(pause)
 
     def _check(self) -> BaseException | None:
         """Run the check, record its result, and return the exception that it raised, if any.
@@ -130,7 +141,8 @@ class HealthMonitor:
         try:
             reason = self._probe()
         except BaseException as exc:  # noqa: BLE001 - even `sys.exit()` in a check must not end the checks
-            error, reason = exc, f"{type(exc).__name__}: {exc}".removesuffix(": ")
+            reason = f"{type(exc).__name__}: {exc}".removesuffix(": ")
+            error = exc
         finished.set()
         timer.join()
         if overdue.is_set():  # the timer has recorded it
@@ -187,16 +199,23 @@ def _make_probe(
         return HTTPCheck(target, timeout, authority)
     if authority is not None:
         raise BadURL("check_authority (--check-authority) only applies to an HTTP health check")
-    return partial(_connect, target, timeout) if isinstance(target, SplitResult) else partial(_call, target)
+    if isinstance(target, SplitResult):
+        return partial(_connect, target, timeout)
+    return partial(_call, target)
 
 
 def _parse_address(check: str, url: str | None) -> SplitResult:
     with contextlib.suppress(ValueError):  # a malformed host or port
         if check.startswith("/"):
             check = urljoin(url or "", check)
-        address = urlsplit(check if "://" in check else f"tcp://{check}")
-        port, is_bare = address.port, address.username is None and address.path in ("", "/")
-        if address.hostname and (address.scheme in ("http", "https") or (address.scheme == "tcp" and port and is_bare)):
+        if "://" not in check:
+            check = f"tcp://{check}"
+        address = urlsplit(check)
+        port = address.port  # raises if it is malformed, whatever the scheme
+        is_bare = address.username is None and address.path in ("", "/")
+        is_tcp = address.scheme == "tcp" and bool(port) and is_bare
+        is_http = address.scheme in ("http", "https")
+        if address.hostname and (is_http or is_tcp):
             reject_unexpanded(address.netloc.rpartition("@")[2], "The health check address")
             return address
     raise BadURL(
@@ -211,8 +230,10 @@ def _has_waiting_clients(*, default: bool) -> bool:
         descriptors = os.listdir("/proc/self/fd")
     except OSError:
         return default
-    inodes = [row[9] for row in _socket_table("tcp") + _socket_table("tcp6") if _is_listening_with_backlog(row)]
-    inodes += [row[6] for row in _socket_table("unix") if row[3] == "00010000"]  # listening; the backlog is not shown
+    tcp_rows = _socket_table("tcp") + _socket_table("tcp6")
+    inodes = [row[_TCP_INODE_COLUMN] for row in tcp_rows if _is_listening_with_backlog(row)]
+    # The table of Unix sockets does not show the backlog, so any that listens counts.
+    inodes += [row[_UNIX_INODE_COLUMN] for row in _socket_table("unix") if row[_UNIX_FLAGS_COLUMN] == _UNIX_LISTENING]
     sockets = {f"socket:[{inode}]" for inode in inodes}
     for descriptor in descriptors:
         with contextlib.suppress(OSError):  # closed in the meantime
@@ -222,14 +243,16 @@ def _has_waiting_clients(*, default: bool) -> bool:
 
 
 def _socket_table(protocol: str) -> list[list[str]]:
-    """Return the rows of a table in /proc/net. See proc_net(5)."""
+    """Return the rows of a table in /proc/net, without its header."""
     with contextlib.suppress(OSError), open(f"/proc/net/{protocol}", errors="replace") as table:
-        return [row for row in map(str.split, table) if len(row) > 6][1:]
+        rows = [row for row in map(str.split, table) if len(row) > _UNIX_INODE_COLUMN]
+        return rows[1:]
     return []
 
 
 def _is_listening_with_backlog(row: list[str]) -> bool:
-    return row[3] == "0A" and not row[4].endswith(":00000000")
+    has_backlog = not row[_TCP_QUEUES_COLUMN].endswith(":00000000")  # the column is `tx_queue:rx_queue`
+    return row[_TCP_STATE_COLUMN] == _TCP_LISTENING and has_backlog
 
 
 def _call(check: Callable[[], object]) -> str:
@@ -237,7 +260,9 @@ def _call(check: Callable[[], object]) -> str:
     if inspect.iscoroutine(result):  # it is truthy, so it would always pass
         result.close()
         return "the check returned a coroutine, but must be synchronous"
-    return "" if result is None or result else f"the check returned {result!r}"
+    if result is None or result:
+        return ""
+    return f"the check returned {result!r}"
 
 
 def _connect(address: SplitResult, timeout: float) -> str:

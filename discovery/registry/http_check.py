@@ -59,11 +59,15 @@ class HTTPCheck:
         try:
             reason = self._get(opener)
         except (OSError, HTTPException) as exc:
-            error = exc.reason if isinstance(exc, URLError) and isinstance(exc.reason, OSError) else exc
-            if len(hops.urls) < 2:
+            error = exc
+            if isinstance(exc, URLError) and isinstance(exc.reason, OSError):  # urllib wraps a socket's error
+                error = exc.reason
+            if not hops.was_redirected:
                 raise error from None
             reason = f"{type(error).__name__}: {error}"
-        return f"redirected to {hops.urls[-1]}: {reason}" if reason and len(hops.urls) > 1 else reason
+        if reason and hops.was_redirected:
+            return f"redirected to {hops.urls[-1]}: {reason}"
+        return reason
 
     def _get(self, opener: request.OpenerDirector) -> str:
         try:
@@ -72,11 +76,13 @@ class HTTPCheck:
             with exc:
                 if exc.code not in range(300, 400):
                     return f"HTTP {exc.code} {exc.reason}"
-                return f"HTTP {exc.code}, a redirect loop or an invalid redirect" if "Location" in exc.headers else ""
+                if "Location" in exc.headers:
+                    return f"HTTP {exc.code}, a redirect loop or an invalid redirect"
+                return ""  # not a redirect, e.g. 304 Not Modified
         with response:
             if response.headers.get_content_type() not in _ENDLESS_TYPES:
                 body = response.read(MAX_BODY_BYTES)
-                if response.length and len(body) < MAX_BODY_BYTES:
+                if response.length and len(body) < MAX_BODY_BYTES:  # `length` counts the bytes that are still due
                     raise IncompleteRead(body, response.length)
         return ""
 
@@ -122,12 +128,17 @@ class _Hops(request.BaseHandler):
         self.urls: list[str] = []  # without queries, which may hold secrets
         self._address = address
 
+    @property
+    def was_redirected(self) -> bool:
+        return len(self.urls) > 1
+
     def http_request(self, hop: request.Request) -> request.Request:
         first = self._address
         target = _without_credentials(urlsplit(hop.full_url))
         hop.full_url = target.geturl()
         self.urls.append(target._replace(query="", fragment="").geturl())
-        is_upgrade = _origin(first)[1:] == ("http", 80) and _origin(target) == (first.hostname, "https", 443)
+        host = first.hostname
+        is_upgrade = _origin(first) == (host, "http", 80) and _origin(target) == (host, "https", 443)
         if first.username is not None and (_origin(target) == _origin(first) or is_upgrade):
             credentials = base64.b64encode(unquote_to_bytes(f"{first.username}:{first.password or ''}"))
             hop.add_unredirected_header("Authorization", f"Basic {credentials.decode()}")
@@ -137,7 +148,8 @@ class _Hops(request.BaseHandler):
 
 
 def _origin(url: SplitResult) -> tuple[str | None, str, int]:
-    return url.hostname, url.scheme, url.port or (443 if url.scheme == "https" else 80)
+    default_port = 443 if url.scheme == "https" else 80
+    return url.hostname, url.scheme, url.port or default_port
 
 
 def _without_credentials(url: SplitResult) -> SplitResult:

@@ -24,6 +24,7 @@ from election.runtime.forks import fork_detector
 log = logging.getLogger("discovery")
 LOSS_NOTICE_SECONDS = 1.0
 """How long the renewing thread gets to notice that the owner has gone, after a call has lost its connection."""
+_MIN_RENEWAL_TIMEOUT_SECONDS = 0.05
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar as _TypeVar
@@ -84,7 +85,8 @@ class Loan(Generic[T]):
         self.ttl = ttl
         self._acquire = opened
         self.lost = threading.Event()
-        self.reason = self.address = ""
+        self.reason = ""
+        self.address = ""
         self.provider: Provider | None = None
         self._remote_address: Address | None = None  # None for a `url=` service
         self._expires = 0.0
@@ -96,13 +98,20 @@ class Loan(Generic[T]):
 
     def __repr__(self) -> str:
         left = self.remaining()
-        state = f"{left:.1f} s left" if left else "ended" if self.address else "not started"
+        if left:
+            state = f"{left:.1f} s left"
+        elif self.address:
+            state = "ended"
+        else:
+            state = "not started"
         return f"<Loan of {self.name}, {state}>"
 
     def remaining(self) -> float:
         """Return the seconds for which no other borrower can get the service, or 0 if the loan has ended."""
         remaining = self._expires - uptime()
-        return max(0.0, remaining) if not (self.lost.is_set() or self._returned.is_set()) else 0.0
+        if self.lost.is_set() or self._returned.is_set():
+            return 0.0
+        return max(0.0, remaining)
 
     def cancel(self) -> None:
         """Stop waiting for the loan: entering it raises `RequestCanceled`. Thread-safe, and does not block.
@@ -130,13 +139,16 @@ class Loan(Generic[T]):
 
     def _start(self, grant: Grant) -> T:
         """Replace the state of any earlier loan, and start renewing this one."""
-        target, self.provider, self._stream, requested_at, self._give_back = grant
+        target = grant.target
+        self.provider = grant.provider
+        self._stream = grant.stream
+        self._give_back = grant.give_back
         self._forked = fork_detector()
         self._remote_address = None
         if isinstance(target, Proxy):
             self._remote_address = address_of(target)
         self.address = str(self._remote_address or target)
-        self._expires = guaranteed_until(requested_at, self.ttl)
+        self._expires = guaranteed_until(grant.requested_at, self.ttl)
         self.reason = ""
         self.lost.clear()
         self._returned.clear()
@@ -221,7 +233,8 @@ class Loan(Generic[T]):
             while True:
                 self._stream.idle(self.ttl / 3)  # raises as soon as the owner disconnects
                 requested_at = uptime()
-                if self._stream.next_batch(max(0.05, self.remaining())) is None:
+                timeout = max(_MIN_RENEWAL_TIMEOUT_SECONDS, self.remaining())
+                if self._stream.next_batch(timeout) is None:
                     raise RequestCanceled("its owner has closed it")
                 self._expires = guaranteed_until(requested_at, self.ttl)
         except Exception as exc:  # noqa: BLE001 - an untrusted owner can raise any error

@@ -44,11 +44,18 @@ class LocalURL(NamedTuple):
     def at(self, hosts: Sequence[str]) -> str:
         """Return the URL with the best of the provider's addresses as its host."""
         host = self.choose(hosts)
-        return self.before + (f"[{host.replace('%', '%25')}]" if ":" in host else host) + self.after
+        if ":" in host:  # an IPv6 address needs brackets, and the `%` before its zone needs escaping
+            host = f"[{host.replace('%', '%25')}]"
+        return self.before + host + self.after
 
     def choose(self, hosts: Sequence[str]) -> str:
         """Return the first address of the URL's own family, since many servers listen on only one."""
-        return min(hosts, key=lambda host: (":" in host) != (":" in self.host))
+        is_ipv6 = ":" in self.host
+
+        def has_other_family(host: str) -> bool:
+            return (":" in host) != is_ipv6
+
+        return min(hosts, key=has_other_family)
 
 
 @functools.lru_cache(4096)
@@ -60,7 +67,8 @@ def local_url(url: str) -> LocalURL | None:
     places = authority["places"].split(",")
     for place in filter(None, map(_PLACE.fullmatch, places)):
         host = place["host"]
-        address = _address(host) if scheme or place["port"] or host == "localhost" or "." in host else None
+        looks_like_host = scheme or place["port"] or host == "localhost" or "." in host  # unlike a bare "0" or "*"
+        address = _address(host) if looks_like_host else None
         if address is not None and (address.is_loopback or address.is_unspecified):
             before = url[: authority.start("places")]
             after = url[authority.start("places") + len(host) :]
@@ -110,9 +118,11 @@ def probe_scope(url: str, hosts: Sequence[str], known: Scope | None = None) -> S
 def explain_host_scope(url: str) -> str:
     """Return how to make a URL with the scope `host` reachable."""
     local = local_url(url)
-    listen = "" if local and local.fixed else "Make the server listen on 0.0.0.0, or "
-    advice = f"{listen}register an address that other hosts can reach"
-    return f"its URL has a loopback host. {advice[0].upper()}{advice[1:]}"
+    if local and local.fixed:
+        advice = "Register an address that other hosts can reach"
+    else:
+        advice = "Make the server listen on 0.0.0.0, or register an address that other hosts can reach"
+    return f"its URL has a loopback host. {advice}"
 
 
 def _address(host: str) -> IPv4Address | IPv6Address | None:
@@ -120,9 +130,11 @@ def _address(host: str) -> IPv4Address | IPv6Address | None:
     host = host.strip("[]").lower().removesuffix(".")
     if host in _LOOPBACK_NAMES or host.endswith(".localhost"):
         return IPv4Address("127.0.0.1")
+    if host == "*":
+        return IPv4Address("0.0.0.0")
     with contextlib.suppress(ValueError, OSError):
         if ":" not in host:
-            return IPv4Address(0 if host == "*" else socket.inet_aton(host))  # also short forms, such as 127.1
+            return IPv4Address(socket.inet_aton(host))  # also short forms, such as 127.1
         address = ip_address(host)
         return getattr(address, "ipv4_mapped", None) or address
     return None

@@ -116,12 +116,13 @@ class Offer:
     @property
     def service_url(self) -> ServiceURL:
         """The `distributed://` URL of the service."""
-        return ServiceURL(*self.service[:2])
+        return ServiceURL(self.service.app, self.service.service)
 
     @property
     def owner_id(self) -> str:
         """Identifies the registry that made this offer."""
-        return self.lender.rpartition("/")[2].partition(".")[0]
+        object_id = self.lender.rpartition("/")[2]
+        return object_id.partition(".")[0]
 
     @property
     def owner(self) -> str:
@@ -146,21 +147,25 @@ class Offer:
     def server(self) -> tuple[str, int] | None:
         """The provider's host and port, or None if it has no callable address."""
         address = remote_address(self.service.url) or remote_address(self.lender)
-        return address[1:] if address is not None else None
+        if address is None:
+            return None
+        return address.host, address.port
 
     def resolved(self, source: str, local: Sequence[Interface], routed: Sequence[str]) -> Offer | None:
         """Return this offer with its addresses in dial order for this host, or None if none is usable."""
         if not self.hosts:
             return self
         hosts = dial_order(self.hosts, source, local, routed)
-        return replace(self.with_host(hosts[0]), hosts=tuple(hosts)) if hosts else None
+        if not hosts:
+            return None
+        return replace(self.with_host(hosts[0]), hosts=tuple(hosts))
 
     @property
     def local_url(self) -> LocalURL | None:
         """The registered `url=`, if it has a loopback or wildcard host."""
         address = remote_address(self.service.url)
         lender = remote_address(self.lender)
-        is_served_object = address is not None and lender is not None and address[1:] == lender[1:]
+        is_served_object = address is not None and lender is not None and _is_same_server(address, lender)
         return None if is_served_object else local_url(self.service.url)
 
     def from_another_host(self, hosts: Sequence[str]) -> Offer:
@@ -168,12 +173,14 @@ class Offer:
 
         `hosts` are the provider's addresses, best first.
         """
-        if (local := self.local_url) is None:
+        local = self.local_url
+        if local is None:
             return self
         usable = [host for host in hosts if not is_loopback(host)]
         if usable and self.scope != "host" and not local.fixed:
             with contextlib.suppress(BadAddress):
-                remote_address(url := local.at(usable))
+                url = local.at(usable)
+                remote_address(url)  # only to validate it
                 return replace(self, service=self.service._replace(url=url))
         place = usable[0] if usable else "another host"
         reason = f"it is only available on {place}, because {explain_host_scope(self.service.url)}"
@@ -186,7 +193,7 @@ class Offer:
         if lender is None or lender.host == host:
             return self
         service = self.service
-        if address is not None and address[1:] == lender[1:]:  # otherwise another process serves the object
+        if address is not None and _is_same_server(address, lender):  # otherwise another process serves the object
             service = service._replace(url=str(address._replace(host=host)))
         return replace(self, lender=str(lender._replace(host=host)), service=service)
 
@@ -209,8 +216,11 @@ class Offer:
 
         An older revision of the same service is not a forgery: it may be one of our own announcements, delayed.
         """
-        same = (self.service, self.lender) == (mine.service, mine.lender)
-        return not same or self.revision > mine.revision or (self.revision == mine.revision and self != mine)
+        if self.service != mine.service or self.lender != mine.lender:
+            return True
+        if self.revision == mine.revision:
+            return self != mine
+        return self.revision > mine.revision
 
     def properties(self, secret: bytes, now: float) -> dict[str, str]:
         """Return the properties to announce. With a `secret`, they are signed at wall-clock time `now`.
@@ -218,20 +228,7 @@ class Offer:
         Raises:
             BadAnnouncement: a value contains unprintable characters, so receivers would reject it.
         """
-        app, service, endpoint, description = self.service
-        properties = {"app": app, "name": service, "url": endpoint, "lender": self.lender, "n": str(self.revision)}
-        if self.scope == "network" and self.hosts and (local := self.local_url):  # older releases use `url` as it is
-            properties |= {"url": local.at(self.hosts), "for": local.host}
-        properties |= {"scope": self.scope} if self.scope else {}
-        properties |= {"lo": self.loopback_id} if self.loopback_id else {}
-        properties |= {"loan": "1"} if self.on_loan else {}
-        if self.unhealthy:  # older releases ignore `down`, but skip an offer that has a `loan` key of any value
-            properties |= {"down": self.unhealthy, "loan": str(int(self.on_loan))}
-        properties |= {"fence": str(self.fence)} if self.fence else {}
-        properties |= {METADATA_PREFIX + key: value for key, value in self.metadata}
-        properties |= {"device": self.device} if self.device else {}
-        properties |= {"unique": "1"} if self.unique else {}
-        properties |= {"text": description} if description else {}
+        properties = self._essential_properties() | self._optional_properties()
         extra_hosts = ",".join(self.hosts[1 : 1 + MAX_EXTRA_ADDRESSES])
         if extra_hosts and len(pack(properties)) + len(extra_hosts) < MAX_PROPERTIES_BYTES - SIGNATURE_RESERVE_BYTES:
             properties["at"] = extra_hosts
@@ -239,6 +236,38 @@ class Offer:
             properties["time"] = str(int(now))
             properties["mac"] = _signature(secret, self.name, properties)
         _check_printable(properties)
+        return properties
+
+    def _essential_properties(self) -> dict[str, str]:
+        app, service, endpoint, _ = self.service
+        properties = {"app": app, "name": service, "url": endpoint, "lender": self.lender, "n": str(self.revision)}
+        if self.scope == "network" and self.hosts:
+            local = self.local_url
+            if local:  # older releases use `url` as it is, so it gets a reachable host; `parse` restores it from `for`
+                properties["url"] = local.at(self.hosts)
+                properties["for"] = local.host
+        return properties
+
+    def _optional_properties(self) -> dict[str, str]:
+        properties: dict[str, str] = {}
+        if self.scope:
+            properties["scope"] = self.scope
+        if self.loopback_id:
+            properties["lo"] = self.loopback_id
+        if self.on_loan:
+            properties["loan"] = "1"
+        if self.unhealthy:  # older releases ignore `down`, but skip an offer that has a `loan` key of any value
+            properties["down"] = self.unhealthy
+            properties.setdefault("loan", "0")
+        if self.fence:
+            properties["fence"] = str(self.fence)
+        properties |= {METADATA_PREFIX + key: value for key, value in self.metadata}
+        if self.device:
+            properties["device"] = self.device
+        if self.unique:
+            properties["unique"] = "1"
+        if self.service.description:
+            properties["text"] = self.service.description
         return properties
 
 
@@ -256,15 +285,18 @@ def parse(name: str, properties: Mapping[str, str], secret: bytes | Sequence[byt
         pack(properties)  # untrusted clients can write data into a ring that a beacon would never send
         _check_printable(properties)
         if secret:
-            _verify(name, properties, [secret] if isinstance(secret, bytes) else secret, now)
-        url = with_written_host(properties["url"], properties["for"]) if "for" in properties else properties["url"]
-        service = Service(
-            check_name(properties["app"], "app"), check_name(properties["name"], "service"), url,
-            properties.get("text", ""),
-        )  # fmt: skip
-        revision, lender = _parse_number(properties["n"]), properties.get("lender", "")
+            secrets = [secret] if isinstance(secret, bytes) else secret
+            _verify(name, properties, secrets, now)
+        url = properties["url"]
+        if "for" in properties:
+            url = with_written_host(url, properties["for"])
+        app = check_name(properties["app"], "app")
+        service_name = check_name(properties["name"], "service")
+        service = Service(app, service_name, url, properties.get("text", ""))
+        revision = _parse_number(properties["n"])
+        lender = properties.get("lender", "")
         fence = _parse_number(properties.get("fence", "0"), digits=20)
-        remote_address(service.url)
+        remote_address(service.url)  # only to validate it
         address = remote_address(lender)
         extra_hosts = [str(ip_address(text)) for text in properties.get("at", "").split(",") if text]
     except (KeyError, ValueError, BadURL, BadAddress, BadAnnouncement) as exc:
@@ -302,6 +334,10 @@ def remote_address(text: str) -> Address | None:
     return Address.parse(text) if text.startswith(SCHEME) else None
 
 
+def _is_same_server(one: Address, other: Address) -> bool:
+    return one.host == other.host and one.port == other.port
+
+
 def _parse_number(text: str, digits: int = 12) -> int:
     if len(text) > digits or not re.fullmatch("[0-9]+", text):
         raise ValueError(f"Expected a number of at most {digits} digits, not {text!r:.100}")
@@ -330,7 +366,9 @@ def _verify(name: str, properties: Mapping[str, str], secrets: Sequence[bytes], 
         raise InvalidOffer(f"unsigned. {_KEY_REMEDY}")
     if not is_signed_with(secrets, name, properties):
         raise InvalidOffer(f"signed with another key, or forged. {_KEY_REMEDY}")
-    if not abs(now - _parse_number(properties.get("time", "0"))) <= MAX_CLOCK_SKEW_SECONDS:
+    signed_at = _parse_number(properties.get("time", "0"))
+    is_recent = abs(now - signed_at) <= MAX_CLOCK_SKEW_SECONDS
+    if not is_recent:
         raise InvalidOffer(f"signed more than {MAX_CLOCK_SKEW_SECONDS:g} s ago, or the clocks differ by that much")
 
 

@@ -38,16 +38,25 @@ class Protection:
     ) -> None:
         self.key = key = configured_key(shared_key)
         secret = signing_secret(secret)
-        self.signing_key = secret or (key.as_bytes() if key else b"")
-        self.accepted_keys = spellings(secret) if secret else key.accepted if key else []
-        self.required_signature = self.accepted_keys if secret or (key and key.required) else []
+        is_key_required = key is not None and key.required
+        if secret:
+            self.signing_key = secret
+            self.accepted_keys = spellings(secret)
+        elif key:
+            self.signing_key = key.as_bytes()
+            self.accepted_keys = key.accepted
+        else:
+            self.signing_key = b""
+            self.accepted_keys = []
+        self.required_signature = self.accepted_keys if secret or is_key_required else []
         self.has_weak_secret = key is not None and 0 < len(secret) < MIN_KEY_BYTES
         if self.has_weak_secret:
             log.warning("%s: %s", WEAK_SECRET_PROBLEM, WEAK_SECRET_REMEDY)
         self.ring_key: KeySetting = replace(key, required=False) if key else ""
         self.client = partial(Client, tls=client_tls(tls), shared_key=key or "")
         self.server = partial(Server, access=access, tls=tls, shared_key=key or "")
-        self._should_warn = not (access or (tls and tls.authority) or (key and key.required))
+        verifies_certificates = bool(tls and tls.authority)
+        self._should_warn = not (access or verifies_certificates or is_key_required)
 
     def warn_if_exposed(self, server: Server) -> None:
         """Log once if any host on the network can call the services of `server`."""

@@ -81,7 +81,7 @@ class Publisher:
         self._transport = transport
         self._secret = secret
         self._closed = closed
-        self._since = 0.0
+        self._since = 0.0  # when the registry started listening
         self._heartbeat = heartbeat
         self._established = ""  # the name of our last announcement that passed the wait for rivals
         self._last_fast_claim_at = 0.0  # a fast claim is one that skips that wait
@@ -103,7 +103,9 @@ class Publisher:
 
     def is_own(self, received: Offer) -> bool:
         """Return whether an offer came from this registry, even if it has since been withdrawn."""
-        return received.name in self.announced or (self._latest is not None and received.has_same_owner(self._latest))
+        if received.name in self.announced:
+            return True
+        return self._latest is not None and received.has_same_owner(self._latest)
 
     def add(self, draft: Offer, target: Any = None, expires: Expiry = None, unhealthy: str | None = None) -> Offer:
         """Claim a name, publish a service and return its offer. See `Registry.register`.
@@ -112,7 +114,8 @@ class Publisher:
         if the service has no check.
         """
         service_url = draft.service_url
-        if (previous := self.offers.get(draft.key)) and 0 < previous.fence < draft.fence:
+        previous = self.offers.get(draft.key)
+        if previous and 0 < previous.fence < draft.fence:
             self.withdraw(previous)  # re-elected before the end of the previous term was noticed
         with self._claim(service_url.app, draft.key):
             self._discover_providers(service_url, shared=not draft.unique)
@@ -141,7 +144,10 @@ class Publisher:
     def remove(self, name: str, device: str | None = None) -> bool:
         """Withdraw a service with all its devices, or one device. Return whether anything was offered."""
         offers = [mine for mine in list(self.offers.values()) if mine.service.service == name]
-        return sum(self.withdraw(mine) for mine in offers if device in (None, mine.device)) > 0
+        if device is not None:
+            offers = [mine for mine in offers if mine.device == device]
+        were_offered = [self.withdraw(mine) for mine in offers]
+        return any(were_offered)
 
     def withdraw(self, mine: Offer) -> bool:
         """Withdraw an offer, but not a later one with the same service name. Return whether it was offered."""
@@ -167,8 +173,10 @@ class Publisher:
     def set_health(self, mine: Offer, reason: str) -> None:
         """Announce why an offer is unhealthy, or that it is healthy if `reason` is empty."""
         with self._announcing:
-            if self._is_offered(mine) and (offer := self.offers[mine.key]).unhealthy != reason:
-                self._announce(replace(offer.changed(offer.on_loan), unhealthy=reason))
+            if self._is_offered(mine):
+                offer = self.offers[mine.key]
+                if offer.unhealthy != reason:
+                    self._announce(replace(offer.changed(offer.on_loan), unhealthy=reason))
         if self._is_offered(mine):
             self.loans.set_paused(mine.key, bool(reason))
 
@@ -284,15 +292,18 @@ class Publisher:
             offer = replace(draft, name=name, service=service, unhealthy=unhealthy or "")
             # Lend before announcing, since a borrower may call immediately.
             lent = endpoint if target is None else target
-            mine = self._latest = self._owner.add(offer, lent, address, partial(self._change, key), history)
+            mine = self._owner.add(offer, lent, address, partial(self._change, key), history)
+            self._latest = mine
             try:
                 if unhealthy is not None:  # a failure must always fit in the announcement
-                    beacon.pack(replace(mine, unhealthy="-" * MAX_REASON_BYTES).properties(self._secret, time.time()))
+                    largest = replace(mine, unhealthy="-" * MAX_REASON_BYTES)
+                    beacon.pack(largest.properties(self._secret, time.time()))
                 with self._announcing:
                     self._announce(mine)
             except DiscoveryError:
                 self._owner.remove(key)
-                if (served := self._served.pop(key)) is not None:
+                served = self._served.pop(key)
+                if served is not None:
                     self._server.unserve_address(served)
                 raise
             self.loans.announced(key)
@@ -313,9 +324,12 @@ class Publisher:
         Returns the revision, or 0 if the service was withdrawn.
         """
         with self._announcing:
-            if (offer := self.offers.get(key)) is None:
+            offer = self.offers.get(key)
+            if offer is None:
                 return 0
-            offer = offer.changed(offer.on_loan if on_loan is None else on_loan)
+            if on_loan is None:
+                on_loan = offer.on_loan
+            offer = offer.changed(on_loan)
             self._announce(offer)
             return offer.revision
 
@@ -349,7 +363,8 @@ class Publisher:
     def _update_scopes(self) -> None:
         """Announce the scope of each server that has started, or has begun to listen on the network."""
         for mine in list(self.offers.values()):
-            if (scope := self._with_scope(mine).scope) != mine.scope:
+            scope = self._with_scope(mine).scope
+            if scope != mine.scope:
                 with _logged(f"cannot announce {mine.key} again"), self._announcing:
                     if self._is_offered(mine):
                         offer = self.offers[mine.key]
@@ -360,6 +375,7 @@ class Publisher:
         return offer is not None and offer.name == mine.name
 
     def _expire(self, mine: Offer, expires: Expiry) -> None:
+        """Withdraw an offer when `expires` says so. A private tuple space does the timing, with one tuple per offer."""
         with self._lock:
             if self._closed.is_set():
                 raise DiscoveryError("The registry was closed")
@@ -375,7 +391,8 @@ class Publisher:
         for event in events:
             if event.kind == "delete":
                 key, name = event.tuple
-                if (offer := self.offers.get(key)) and offer.name == name:
+                offer = self.offers.get(key)
+                if offer and offer.name == name:
                     with _logged(f"cannot withdraw expired service {key}"):
                         self.withdraw(offer)
 

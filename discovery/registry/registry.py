@@ -136,8 +136,9 @@ class Registry(ServiceConsumer):
         self._signals: SignalQueue | None = None
 
         self._protection = protection = Protection(shared_key, secret, access, tls)
+        call_timeout = None if timeout is None else validate_timeout(timeout)
         self._client = protection.client(
-            timeout=None if timeout is None else validate_timeout(timeout),
+            timeout=call_timeout,
             connect_timeout=CONNECT_TIMEOUT_SECONDS,
             server=lambda: self._server,
             lost=lambda address: self._finder.lost(address),
@@ -149,7 +150,8 @@ class Registry(ServiceConsumer):
         self._transport = transport = self._make_transport(store, ring, heartbeat, view)
         self._server.toward = transport.hosts
 
-        finder = Finder(view, transport, self._client, max(1.0, heartbeat), interfaces, self.start)
+        probe_timeout = max(1.0, heartbeat)
+        finder = Finder(view, transport, self._client, probe_timeout, interfaces, self.start)
         borrowing = Borrowing(view, transport, self._client, status_client=protection.client())
         ServiceConsumer.__init__(self, view, finder, borrowing)
         listen = LISTEN_SECONDS if store is None else 0.0  # a store lists all offers immediately
@@ -265,9 +267,12 @@ class Registry(ServiceConsumer):
             raise TypeError(f"{name}: check_failures and check_authority need check=")
         self._start(is_provider=True)
         records = self._standard.prepare(name, url or "", service_type, hostname)
-        draft = replace(draft, unique=not (shared or term or device), fence=term.fence if term else 0)
+        is_shared = bool(shared or term or device)
+        fence = term.fence if term else 0
+        draft = replace(draft, unique=not is_shared, fence=fence)
         try:
-            mine = self._claim(draft, target, expires, unhealthy=monitor.start() if monitor else None)
+            unhealthy = monitor.start() if monitor else None
+            mine = self._claim(draft, target, expires, unhealthy)
             keep_up(self._publisher, mine, monitor, term, records)
         except BaseException:
             if monitor:
@@ -293,7 +298,8 @@ class Registry(ServiceConsumer):
             ServiceNotFound: this registry has not registered it.
         """
         if not self._publisher.remove(name, device):
-            raise ServiceNotFound(f"{name!r}{f' (device {device!r})' if device else ''} is not registered in {self!r}")
+            which = f" (device {device!r})" if device else ""
+            raise ServiceNotFound(f"{name!r}{which} is not registered in {self!r}")
 
     def browse(self, service_type: str, *, timeout: Duration = dnssd.BROWSE_SECONDS) -> list[dnssd.DnsSdService]:
         """Return every DNS-SD service of a type such as `_http._tcp` that responds over mDNS within `timeout` seconds.
@@ -357,7 +363,7 @@ class Registry(ServiceConsumer):
     def _stop(self) -> None:
         self._closed.set()
         if self._signals is not None:
-            self._signals.put(0)
+            self._signals.put(0)  # wakes `serve_forever`
         with self._lock:
             started = self._started
             self._started = False
@@ -436,7 +442,8 @@ class Registry(ServiceConsumer):
         try:
             received = parse(name, properties, self._protection.required_signature, time.time())
         except InvalidOffer as exc:
-            self._view.record_rejection(name, (properties.get("app", ""), properties.get("name", "")), str(exc))
+            claimed = (properties.get("app", ""), properties.get("name", ""))
+            self._view.record_rejection(name, claimed, str(exc))
             self.refused += 1
             # Log the 1st, 2nd, 4th, 8th ..., but only the first of a burst, such as the replies to a query.
             if self.refused.bit_count() == 1 and self._refusal_log.due("refused"):

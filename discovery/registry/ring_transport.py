@@ -22,6 +22,8 @@ from election.retries import retry_forever
 
 TEMPLATE = (ANNOUNCEMENT_KIND, str, dict)
 CONNECT_TIMEOUT_SECONDS = 2.0
+_STOP_TIMEOUT_SECONDS = 3.0
+_MIN_EVENT_WAIT_SECONDS = 0.01
 log = logging.getLogger("discovery")
 
 
@@ -46,7 +48,9 @@ class RingTransport:
 
     @property
     def where(self) -> str:
-        return self._listener.where + (", which is unreachable" if self._listener.is_down else "")
+        if self._listener.is_down:
+            return f"{self._listener.where}, which is unreachable"
+        return self._listener.where
 
     def settle(self) -> None:
         pass
@@ -62,7 +66,10 @@ class RingTransport:
 
     def publish(self, name: str, properties: Properties) -> None:
         pack(properties)  # apply the mDNS size limit, so that transports stay interchangeable
-        self._writer.change(name, properties if is_reachable_by_peers(properties, self.hosts) else None)
+        if is_reachable_by_peers(properties, self.hosts):
+            self._writer.change(name, properties)
+        else:
+            self._writer.change(name, None)
 
     def withdraw(self, name: str) -> None:
         self._writer.change(name, None)
@@ -117,12 +124,13 @@ class _Writer:
         """Delete our tuples and stop, waiting up to three seconds. `ended` must already be set."""
         self._wake.set()
         if self._thread.ident is not None:
-            self._thread.join(3.0)
+            self._thread.join(_STOP_TIMEOUT_SECONDS)
 
     def _run(self) -> None:
         while not self._ended.is_set():
             retry_forever(self._ended, longest=self._heartbeat, failed=self._on_failure)(self._write)
-            self._wake.wait(max(0.0, self._due - uptime()) if self._ring else None)
+            timeout = max(0.0, self._due - uptime()) if self._ring else None
+            self._wake.wait(timeout)
             self._wake.clear()
         for name, (_, entry) in self._written.items():
             if not self._try_delete(name, entry):
@@ -136,19 +144,27 @@ class _Writer:
         with self._lock:
             wanted = dict(self._wanted)
         for name in self._written.keys() - wanted.keys():
-            self._try_delete(name, self._written.pop(name)[1])
+            _, entry = self._written.pop(name)
+            self._try_delete(name, entry)
         renew = ring is not self._renewed or uptime() >= self._due
         for name, properties in wanted.items():
-            written, entry = self._written.get(name, (None, None))
-            present = entry is not None and (not renew or entry.renew(EXPIRY_HEARTBEATS * self._heartbeat))
-            if written == properties and present:
-                continue
-            added = ring.write((ANNOUNCEMENT_KIND, name, dict(properties)), EXPIRY_HEARTBEATS * self._heartbeat)
-            self._written[name] = properties, added
-            if entry is not None and present:
-                entry.cancel()
+            self._write_offer(ring, name, properties, renew=renew)
         if renew:
-            self._renewed, self._due = ring, uptime() + self._heartbeat
+            self._renewed = ring
+            self._due = uptime() + self._heartbeat
+
+    def _write_offer(self, ring: RemoteSpace, name: str, properties: Properties, *, renew: bool) -> None:
+        """Write an offer, unless the ring has its current state. With `renew`, first renew its existing tuple."""
+        ttl = EXPIRY_HEARTBEATS * self._heartbeat
+        written, entry = self._written.get(name, (None, None))
+        if entry is not None and renew and not entry.renew(ttl):
+            entry = None  # the ring no longer has it
+        if entry is not None and written == properties:
+            return
+        added = ring.write((ANNOUNCEMENT_KIND, name, dict(properties)), ttl)
+        self._written[name] = properties, added
+        if entry is not None:
+            entry.cancel()
 
     def _try_delete(self, name: str, entry: RemoteEntry) -> bool:
         try:
@@ -218,10 +234,12 @@ class _Listener:
 
     def stop(self) -> None:
         """Stop the thread. `ended` must already be set."""
-        if (followed := self._followed) is not None:
-            followed[1].cancel()
+        followed = self._followed
+        if followed is not None:
+            _, events = followed
+            events.cancel()
         if self._thread.ident is not None:
-            self._thread.join(3.0)
+            self._thread.join(_STOP_TIMEOUT_SECONDS)
 
     def _run(self) -> None:
         while not self._ended.is_set():
@@ -237,15 +255,15 @@ class _Listener:
             until = uptime() + self._heartbeat  # an earlier loss counts as a failed attempt, so the backoff grows
         assert self._followed is not None
         ring, events = self._followed
-        followed = False
+        is_connected = False
         try:
-            followed = self._follow(ring, events, until)
+            is_connected = self._follow(ring, events, until)
         finally:
-            if not followed:
+            if not is_connected:
                 self._on_ring(None)
                 self._followed = None
                 events.drop()
-        if followed and self.lost:
+        if is_connected and self.lost:
             log.info("reconnected to %s", self.where)
             self.lost = False
 
@@ -271,13 +289,15 @@ class _Listener:
                 return True
             self._recheck_suspects(ring)
             self._expire()
+            remaining = max(_MIN_EVENT_WAIT_SECONDS, until - uptime())
             try:
-                event = events.get(min(self._heartbeat, max(0.01, until - uptime())))
+                event = events.get(min(self._heartbeat, remaining))
             except RequestExpired:
                 continue
             if event.kind == "close" or event.missed:
                 if not self._ended.is_set():
-                    raise DiscoveryError(f"missed {event.missed} events" if event.missed else "the ring was closed")
+                    reason = f"missed {event.missed} events" if event.missed else "the ring was closed"
+                    raise DiscoveryError(reason)
                 continue
             name, properties = _unpack_offer(event.tuple)
             if event.kind == "write":
@@ -330,7 +350,7 @@ def offers_in(ring: RemoteSpace) -> list[Offer]:
     found = []
     for fields in ring.read_all(TEMPLATE, skip=True):
         with contextlib.suppress(InvalidOffer):
-            found.append(parse(*_unpack_offer(fields), b"", 0.0))
+            found.append(parse(*_unpack_offer(fields), secret=b"", now=0.0))
     return found
 
 

@@ -28,12 +28,14 @@ def draft_offer(
         reject_unexpanded(check_name(device, "device"), "device")
     if url is not None:
         check_endpoint(url, name)
-    return Offer("", Service(app, name, url or "", description), "", metadata=pairs, device=device or "")
+    service = Service(app, name, url or "", description)
+    return Offer(name="", service=service, lender="", metadata=pairs, device=device or "")
 
 
 def reject_unexpanded(text: str, setting: str) -> None:
     """Raise `BadURL` if `text` contains a variable such as `$HOST` or `${HOST}`."""
-    if found := OBVIOUS_VARIABLE.search(text):
+    found = OBVIOUS_VARIABLE.search(text)
+    if found:
         raise BadURL(f"{setting} contains the unexpanded variable {found[0]}. Expand it, e.g. with os.environ")
 
 
@@ -54,15 +56,24 @@ def check_endpoint(url: str, service: str) -> None:
     if not url.strip():
         raise BadURL(f"{setting} is empty. Check for an unset environment variable")
     reject_unexpanded(authority, setting)
-    host, colon, port = authority.rpartition(":") if ":" in authority else (authority, "", "")
-    is_network_address = scheme in _SCHEMES_WITH_HOST or (colon and (port.isdigit() or port == "None"))
-    if is_network_address and (host in ("", "None") or (colon and port in ("", "None"))):
+    if _lacks_host_or_port(scheme, authority):
         raise BadURL(f"{setting} has no host or no port in {authority!r}. Check for an unset variable")
     for variable in OBVIOUS_VARIABLE.findall(_PERCENT_ENCODED.sub("", rest)):
         name = variable.strip("$%{}()")
-        if name in os.environ or (name.isupper() and variable != f"${name}"):
+        is_delimited = variable != f"${name}"  # such as `${NAME}` or `%NAME%`
+        if name in os.environ or (name.isupper() and is_delimited):
             reject_unexpanded(variable, setting)
         log.warning("%s contains %s, which looks like an unexpanded variable", setting, variable)
+
+
+def _lacks_host_or_port(scheme: str | None, authority: str) -> bool:
+    """Return whether a network address has a host or port that is empty or `None`, as an unset variable leaves it."""
+    unset = ("", "None")
+    if ":" not in authority:
+        return scheme in _SCHEMES_WITH_HOST and authority in unset
+    host, _, port = authority.rpartition(":")
+    is_network_address = scheme in _SCHEMES_WITH_HOST or port.isdigit() or port == "None"
+    return is_network_address and (host in unset or port in unset)
 
 
 def signing_secret(secret: str | bytes | None) -> bytes:
@@ -75,4 +86,6 @@ def signing_secret(secret: str | bytes | None) -> bytes:
             log.warning("$POLITICS_SECRET looks like an unexpanded variable, and is used literally")
     if isinstance(secret, str) and secret == os.environ.get("POLITICS_SECRET"):  # the commands pass it as an argument
         warn_about_literal_secret("POLITICS_SECRET", secret)
-    return secret.encode(errors="surrogateescape") if isinstance(secret, str) else secret or b""
+    if isinstance(secret, str):
+        return secret.encode(errors="surrogateescape")
+    return secret or b""

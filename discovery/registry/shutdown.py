@@ -34,11 +34,16 @@ _has_warned = False
 def drain_calls(server: Server, grace: float, is_interrupted: Callable[[], bool]) -> None:
     """Wait up to `grace` seconds for running calls to finish, or until `is_interrupted()`."""
     started = uptime()
-    while (waited := uptime() - started) < grace and not is_interrupted():
-        if not server._other_calls() and (waited >= WITHDRAWAL_DELAY_SECONDS or not server.connected):
+    while True:
+        waited = uptime() - started
+        if waited >= grace or is_interrupted():
+            break
+        has_withdrawal_spread = waited >= WITHDRAWAL_DELAY_SECONDS
+        if not server._other_calls() and (has_withdrawal_spread or not server.connected):
             return
         time.sleep(DRAIN_POLL_SECONDS)
-    if aborted := server._other_calls():
+    aborted = server._other_calls()
+    if aborted:
         log.warning("aborting %d running calls after %.1f s (grace=%g)", aborted, uptime() - started, grace)
 
 

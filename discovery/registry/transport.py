@@ -107,8 +107,10 @@ class MulticastTransport:
 
     @property
     def where(self) -> str:
-        hint = ", where nothing was discovered (set the store if the services use one, or run `politics doctor`)"
-        return self._network + ("" if self.announcement_count else hint)
+        if self.announcement_count:
+            return self._network
+        hint = "set the store if the services use one, or run `politics doctor`"
+        return f"{self._network}, where nothing was discovered ({hint})"
 
     @property
     def announcement_count(self) -> int:
@@ -140,4 +142,5 @@ class MulticastTransport:
         self._beacon.close()
 
     def _on_change(self, change: Change, sighting: Sighting) -> None:
-        self._on_announcement(sighting.name, None if change == "removed" else sighting.properties, sighting.source)
+        properties = None if change == "removed" else sighting.properties
+        self._on_announcement(sighting.name, properties, sighting.source)

@@ -18,6 +18,7 @@ _PASSWORD = re.compile(r"^((?:[\w+.:-]+://)?+[^/:]*:)[^/]*@")
 MAX_METADATA_VALUE_BYTES = 200
 MAX_METADATA_BYTES = 400
 """The limit for all metadata of a service: the UTF-8 size of its keys and values, plus 4 bytes per pair."""
+_PAIR_OVERHEAD_BYTES = 4
 
 Metadata = tuple[tuple[str, str], ...]
 """(key, value) pairs, sorted by key."""
@@ -35,10 +36,11 @@ class ServiceURL(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> "ServiceURL":
         """Parse a service URL, or raise `BadURL`."""
-        scheme, separator, rest = text.partition("://") if isinstance(text, str) else ("", "", "")
+        string = text if isinstance(text, str) else ""  # any other type gets the same error as a malformed URL
+        scheme, separator, rest = string.partition("://")
         app, slash, service = rest.partition("/")
         if scheme != SCHEME or not separator or not slash:
-            hint = ", or pass a bare name to find()" if isinstance(text, str) and _NAME.fullmatch(text) else ""
+            hint = ", or pass a bare name to find()" if _NAME.fullmatch(string) else ""
             raise BadURL(f"Invalid service URL {text!r}. Use {SCHEME}://app/Service{hint}")
         return cls(check_name(app, "app", text), check_name(service, "service", text))
 
@@ -91,7 +93,8 @@ def _split_filter(text: str) -> tuple[str, Metadata]:
 
 def selectors(device: str, metadata: Iterable[tuple[str, str]]) -> dict[str, str]:
     """Return what a filter can match: the metadata, and the device's name unless the metadata has a `device` key."""
-    return ({"device": device} if device else {}) | dict(metadata)
+    pairs = {"device": device} if device else {}
+    return pairs | dict(metadata)
 
 
 def check_metadata(metadata: Mapping[str, str] | None) -> Metadata:
@@ -105,11 +108,13 @@ def check_metadata(metadata: Mapping[str, str] | None) -> Metadata:
             raise BadAnnouncement(f"Invalid metadata key {key!r}. Use 1 to 32 ASCII letters, digits, _, . or -")
         if not isinstance(value, str) or not value.isprintable():
             raise BadAnnouncement(f"Invalid metadata value {value!r:.100} for {key!r}. Use a printable string")
-        if (size := len(value.encode())) > MAX_METADATA_VALUE_BYTES:
+        size = len(value.encode())
+        if size > MAX_METADATA_VALUE_BYTES:
             raise BadAnnouncement(
                 f"The metadata value of {key!r} has {size} bytes. The limit is {MAX_METADATA_VALUE_BYTES}"
             )
-    if (size := sum(len(key) + len(value.encode()) + 4 for key, value in metadata.items())) > MAX_METADATA_BYTES:
+    size = sum(len(key) + len(value.encode()) + _PAIR_OVERHEAD_BYTES for key, value in metadata.items())
+    if size > MAX_METADATA_BYTES:
         raise BadAnnouncement(
             f"The metadata needs {size} bytes. The limit is {MAX_METADATA_BYTES}, so serve larger data from the service"
         )

@@ -18,7 +18,6 @@ import threading
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count
-from operator import attrgetter
 from typing import Any, TypeVar
 
 from discovery.errors import BadTemplate, RequestCanceled, RequestExpired, ServiceNotFound, ServiceOnLoan
@@ -40,7 +39,8 @@ MAX_UNREACHABLE_OFFERS = 1000
 UNREACHABLE_SECONDS = 30.0
 """For how long a failed connection explains why an offer is missing."""
 
-_FENCE = attrgetter("fence")
+_MAX_SUGGESTIONS = 3
+_MAX_PROVIDERS_SHOWN = 5
 _Key = tuple[str | None, str]
 Wanted = _Key | ServiceQuery
 """The app (None for any) and the service name to look up, with or without a metadata filter."""
@@ -80,14 +80,18 @@ class _Providers:
                 offers += (new,)
             if offers:
                 self._turns.setdefault(key, {})
-                self._all[key], self._available[key] = offers, _routable(offers)
+                available = _routable(offers)
+                self._all[key] = offers
+                self._available[key] = available
             else:
                 for index in (self._all, self._available, self._turns):
                     index.pop(key, None)
 
 
 def _keys(offer: Offer | None) -> set[_Key]:
-    return {(offer.service.app, offer.service.service), (None, offer.service.service)} if offer else set()
+    if offer is None:
+        return set()
+    return {(offer.service.app, offer.service.service), (None, offer.service.service)}
 
 
 def _matching(index: dict[_Key, tuple[Offer, ...]], wanted: Wanted) -> tuple[Offer, ...]:
@@ -99,12 +103,15 @@ def _matching(index: dict[_Key, tuple[Offer, ...]], wanted: Wanted) -> tuple[Off
 
 def _routable(offers: tuple[Offer, ...]) -> tuple[Offer, ...]:
     """Return the offers that are free, healthy and not superseded by a higher fencing token in the same app."""
-    highest = {offer.service.app: offer.fence for offer in sorted(filter(_FENCE, offers), key=_FENCE)}
-    return tuple(
-        offer
-        for offer in offers
-        if not (offer.on_loan or offer.unhealthy) and (not highest or offer.fence >= highest.get(offer.service.app, 0))
-    )
+    highest_fences: dict[str, int] = {}  # by app
+    for offer in offers:
+        if offer.fence:
+            app = offer.service.app
+            highest_fences[app] = max(offer.fence, highest_fences.get(app, 0))
+    usable = [offer for offer in offers if not offer.on_loan and not offer.unhealthy]
+    if highest_fences:
+        usable = [offer for offer in usable if offer.fence >= highest_fences.get(offer.service.app, 0)]
+    return tuple(usable)
 
 
 class ServiceView:
@@ -119,8 +126,8 @@ class ServiceView:
         self._counts: Counter[tuple[str, int] | str | None] = Counter()  # offers per server and per app
         self._watches: list[OfferWatch[Any]] = []
         self._undelivered: deque[tuple[list[OfferWatch[Any]], Offer | None, Offer | None]] = deque()  # (to, old, new)
-        self._wakeups: set[threading.Event] = set()
         self._delivering = False  # whether a thread is delivering them
+        self._wakeups: set[threading.Event] = set()
         self._wants_all = False
         self._closed = False
         self._lock = threading.Lock()
@@ -147,14 +154,15 @@ class ServiceView:
     def _store(self, offer: Offer, verified: bool, only_known: bool = False) -> None:
         with self._lock:
             known = self._offers.get(offer.name)
-            late = known is not None and offer.has_same_owner(known) and offer.revision < known.revision
-            if (
-                offer == known
-                or (late and (verified or offer.name in self._verified))
-                or (only_known and known is None)
-            ):
+            if offer == known or (only_known and known is None):
                 return
-            (self._verified.add if verified else self._verified.discard)(offer.name)
+            is_older = known is not None and offer.has_same_owner(known) and offer.revision < known.revision
+            if is_older and (verified or offer.name in self._verified):
+                return
+            if verified:
+                self._verified.add(offer.name)
+            else:
+                self._verified.discard(offer.name)
             self._offers[offer.name] = offer
             self._reindex(known, offer)
             self._undelivered.append((self._watches, known, offer))
@@ -178,7 +186,9 @@ class ServiceView:
             RequestExpired: none became available in time.
             RequestCanceled: the view was closed.
         """
-        offers = self.available(wanted) or self.wait_for(lambda: self.available(wanted), seconds_or_forever(timeout))
+        offers = self.available(wanted)
+        if not offers:
+            offers = self.wait_for(lambda: self.available(wanted), seconds_or_forever(timeout))
         if not offers:
             raise RequestExpired(f"no {wanted}")
         return self.round_robin(wanted, offers).service
@@ -200,8 +210,11 @@ class ServiceView:
             while True:
                 wakeup.clear()
                 if wakeup.canceled or self._closed:
-                    raise RequestCanceled("The lookup was canceled" if wakeup.canceled else "The registry was closed")
-                if (found := select()) or (remaining := deadline - uptime()) <= 0:
+                    reason = "The lookup was canceled" if wakeup.canceled else "The registry was closed"
+                    raise RequestCanceled(reason)
+                found = select()
+                remaining = deadline - uptime()
+                if found or remaining <= 0:
                     return found
                 wakeup.wait(min(remaining, threading.TIMEOUT_MAX))
 
@@ -221,10 +234,11 @@ class ServiceView:
         """Return an available provider if the one at `url` is unhealthy or a former leader, otherwise None."""
         known = self.providers(wanted)
         available = self.available(wanted)
-        if len(available) in (0, len(known)):
+        if not available or len(available) == len(known):  # there is no replacement, or no need for one
             return None
-        if any(offer.service.url == url and not offer.on_loan and offer not in available for offer in known):
-            return self.round_robin(wanted, available).service
+        for offer in known:
+            if offer.service.url == url and not offer.on_loan and offer not in available:
+                return self.round_robin(wanted, available).service
         return None
 
     def knows_server(self, server: tuple[str, int]) -> bool:
@@ -316,7 +330,7 @@ class ServiceView:
         cutoff = uptime() - UNREACHABLE_SECONDS
         with self._lock:
             for offer, failed_at in reversed(self._unreachable):
-                if failed_at > cutoff and query[:2] in _keys(offer) and offer.matches(query.metadata):
+                if failed_at > cutoff and (query.app, query.service) in _keys(offer) and offer.matches(query.metadata):
                     return offer.server
         return None
 
@@ -327,30 +341,41 @@ class ServiceView:
             return ServiceOnLoan(f"{requested} is on loan")
         if matching and all(offer.out_of_reach for offer in matching):
             return ServiceNotFound(f"Cannot use {requested} from this host: {matching[0].unhealthy}")
-        if reasons := [offer.unhealthy for offer in matching if offer.unhealthy]:
+        reasons = [offer.unhealthy for offer in matching if offer.unhealthy]
+        if reasons:
             return ServiceNotFound(f"{requested} has no healthy provider: {reasons[0]}")
-        if server := self._unreachable_server(wanted):
+        server = self._unreachable_server(wanted)
+        if server:
             host, port = server
             return ServiceNotFound(f"Cannot use {requested}: its provider at {host}, port {port}, could not be reached")
         app, service = wanted[:2]
-        with self._lock:
-            rejected = [why for key, why in self._rejections.values() if (app, service) in (key, (None, key[1]))]
-        ignored = f"An announcement of this service was ignored: {rejected[0]}" if rejected else ""
-        if others := self.providers(wanted[:2]):
-            found = sorted({"&".join(map("=".join, offer.selectors)) or "no metadata" for offer in others})
-            listed = ", ".join(found[:5]) + (f" and {len(found) - 5} more" if len(found) > 5 else "")
-            text = f"No provider matches {requested}. Known providers have: {listed}"
-            return ServiceNotFound(f"{text}. {ignored}" if ignored else text)
+        ignored = self._explain_rejection(app, service)
+        unfiltered = self.providers((app, service))
+        if unfiltered:
+            text = f"No provider matches {requested}. Known providers have: {_list_selectors(unfiltered)}"
+            if ignored:
+                text += f". {ignored}"
+            return ServiceNotFound(text)
         if ignored:
             return ServiceNotFound(f"Cannot use {requested}. {ignored}")
-        offers = self.offers()
-        known = {(offer.service.app, offer.service.service) for offer in offers}
+        return self._unknown_service_error(app, service, requested, where)
+
+    def _explain_rejection(self, app: str | None, service: str) -> str:
+        """Return a sentence on why an announcement of this service was rejected, or an empty string if none was."""
+        with self._lock:
+            for (claimed_app, claimed_service), reason in self._rejections.values():
+                if claimed_service == service and app in (None, claimed_app):
+                    return f"An announcement of this service was ignored: {reason}"
+        return ""
+
+    def _unknown_service_error(self, app: str | None, service: str, requested: str, where: str) -> ServiceNotFound:
+        """Return the error for a name that nobody has announced, with suggestions."""
+        known = {(offer.service.app, offer.service.service) for offer in self.offers()}
         if app is None:
             similar = _similar_names(service, {name for _, name in known})
         else:
-            similar = [
-                f"distributed://{text}" for text in _similar_names(f"{app}/{service}", {"/".join(one) for one in known})
-            ]
+            paths = {"/".join(key) for key in known}
+            similar = [f"distributed://{path}" for path in _similar_names(f"{app}/{service}", paths)]
         hint = f". Did you mean {' or '.join(similar)}?" if similar else ""
         count = "1 service" if len(known) == 1 else f"{len(known)} services"
         return ServiceNotFound(f"No {requested} among the {count} known from {where}{hint}")
@@ -358,12 +383,17 @@ class ServiceView:
     def _reindex(self, old: Offer | None, new: Offer | None) -> None:
         """Replace `old` with `new` in the indexes. The caller holds the lock."""
         self._index.replace(old, new)
-        for offer, change in ((old, -1), (new, 1)):
-            for owner in (offer.server, offer.service.app) if offer else ():
-                self._counts[owner] += change
-                if not self._counts[owner]:
-                    del self._counts[owner]
+        if old is not None:
+            self._change_counts(old, -1)
+        if new is not None:
+            self._change_counts(new, +1)
         self._wake_all()  # even a removal can make an offer available, if it had the highest fencing token
+
+    def _change_counts(self, offer: Offer, change: int) -> None:
+        for key in (offer.server, offer.service.app):
+            self._counts[key] += change
+            if not self._counts[key]:
+                del self._counts[key]
 
     def _wake_all(self) -> None:
         for wakeup in self._wakeups:
@@ -382,8 +412,10 @@ class ServiceView:
         is_deliverer = False
         while True:
             with self._lock:
-                if (self._delivering and not is_deliverer) or not self._undelivered:
-                    self._delivering = self._delivering and not is_deliverer
+                if self._delivering and not is_deliverer:
+                    return  # the delivering thread will also deliver our change
+                if not self._undelivered:
+                    self._delivering = False
                     return
                 self._delivering = is_deliverer = True
                 watches, old, new = self._undelivered.popleft()
@@ -404,14 +436,31 @@ class ServiceView:
             watch.close()
 
 
+def _list_selectors(offers: Iterable[Offer]) -> str:
+    """Return the filters that would match these offers, for a message."""
+    distinct = set()
+    for offer in offers:
+        query = "&".join(f"{key}={value}" for key, value in offer.selectors)
+        distinct.add(query or "no metadata")
+    text = ", ".join(sorted(distinct)[:_MAX_PROVIDERS_SHOWN])
+    if len(distinct) > _MAX_PROVIDERS_SHOWN:
+        text += f" and {len(distinct) - _MAX_PROVIDERS_SHOWN} more"
+    return text
+
+
 def _similar_names(requested: str, names: Iterable[str]) -> list[str]:
     """Return up to three similar names, in time linear in the number of names."""
     requested = requested.casefold()
     folded = {name: name.casefold() for name in sorted(names)}
-    pairs = {requested[i : i + 2] for i in range(len(requested) - 1)}
-    nearest = heapq.nlargest(
-        MAX_SUGGESTION_CANDIDATES, folded, key=lambda name: sum(pair in folded[name] for pair in pairs)
-    )
-    known = dict.fromkeys(folded[name] for name in nearest)
-    found = difflib.get_close_matches(requested, known, 3, 0.6) or difflib.get_close_matches(requested, known, 3, 0.4)
-    return [name for match in found for name in nearest if folded[name] == match][:3]
+    bigrams = {requested[i : i + 2] for i in range(len(requested) - 1)}
+
+    def count_shared_bigrams(name: str) -> int:
+        return sum(bigram in folded[name] for bigram in bigrams)
+
+    nearest = heapq.nlargest(MAX_SUGGESTION_CANDIDATES, folded, key=count_shared_bigrams)
+    candidates = dict.fromkeys(folded[name] for name in nearest)
+    matches = difflib.get_close_matches(requested, candidates, _MAX_SUGGESTIONS, cutoff=0.6)
+    if not matches:
+        matches = difflib.get_close_matches(requested, candidates, _MAX_SUGGESTIONS, cutoff=0.4)
+    in_original_case = [name for match in matches for name in nearest if folded[name] == match]
+    return in_original_case[:_MAX_SUGGESTIONS]

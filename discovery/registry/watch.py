@@ -73,8 +73,10 @@ class Watch(OfferWatch[ServiceChange]):
             self.put(change)
 
     def _report(self, old: Offer | None, new: Offer | None) -> None:
-        old, new = (None if offer is None or offer.unhealthy else offer for offer in (old, new))
-        if offer := new or old:
+        old = _if_healthy(old)
+        new = _if_healthy(new)
+        offer = new or old
+        if offer:
             self.tell(ServiceChange(_kind(old, new), offer.service, offer.on_loan))
 
 
@@ -82,9 +84,20 @@ class ProviderWatch(OfferWatch[ProviderChange]):
     """Like `Watch`, but with the full state of each provider, including unhealthy ones."""
 
     def _report(self, old: Offer | None, new: Offer | None) -> None:
-        if (offer := new or old) and self._template.matches(offer.service):
+        offer = new or old
+        if offer and self._template.matches(offer.service):
             self.put(ProviderChange(_kind(old, new), offer.provider))
 
 
+def _if_healthy(offer: Offer | None) -> Offer | None:
+    if offer is None or offer.unhealthy:
+        return None
+    return offer
+
+
 def _kind(old: Offer | None, new: Offer | None) -> ChangeKind:
-    return "changed" if old and new else "added" if new else "removed"
+    if new is None:
+        return "removed"
+    if old is None:
+        return "added"
+    return "changed"
