@@ -112,7 +112,8 @@ class Borrowing:
 
     def _record(self, name: str, *, on_loan: bool, revision: int) -> None:
         """Update the view before the owner's announcement arrives."""
-        if (known := self._view.get(name)) is not None:
+        known = self._view.get(name)
+        if known is not None:
             self._view.update_from_owner(replace(known, on_loan=on_loan, revision=revision))
 
     def _give_back(self, reservation: Reservation, ttl: float, lost: bool) -> None:
@@ -125,7 +126,7 @@ class Borrowing:
                 if revision > reservation.revision:  # otherwise it has been lent again or withdrawn
                     self._record(offer.name, on_loan=False, revision=revision)
                 return
-        if remote_address(offer.service.url) is None:
+        if remote_address(offer.service.url) is None:  # only the loan of a `url=` service outlives its owner
             notify = partial(self._give_back_to_successor, reservation, uptime() + ttl)
             threading.Thread(target=notify, name="loan return", daemon=True).start()
 

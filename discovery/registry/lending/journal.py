@@ -30,7 +30,8 @@ class Journal:
     """
 
     def __init__(self, *identity: str, loopback: bool) -> None:
-        self._prefix = _digest(json.dumps([*identity, _network_namespace() if loopback else 0]))
+        namespace = _network_namespace() if loopback else 0
+        self._prefix = _digest(json.dumps([*identity, namespace]))
 
     def loan_id(self, address: str) -> str:
         """Return the record ID of the loan at `address`."""
@@ -112,7 +113,8 @@ def _decode(path: Path) -> LoanRecord:
     """Read a record. An unreadable one counts as a loan with the default `ttl`."""
     try:
         fields = json.loads(path.read_bytes())
-        ttl, expires = min(MAX_TTL_SECONDS, float(fields["ttl"])), float(fields["expires_ms"]) / 1000
+        ttl = min(MAX_TTL_SECONDS, float(fields["ttl"]))
+        expires = float(fields["expires_ms"]) / 1000
         return LoanRecord(ttl, expires, str(fields["boot_id"]), str(fields["holder"]), float(fields["since"]))
     except (OSError, ValueError, KeyError, TypeError):
         return LoanRecord(DEFAULT_TTL_SECONDS, 0.0, "")

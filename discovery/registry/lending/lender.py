@@ -34,14 +34,17 @@ class LoanEndpoint:
         check_ttl(ttl)
         check_number(waited, "waited", error=BadTime)
         label = printable_holder(holder)
-        client = next((name for name in devices if isinstance(name, str) and name.startswith(CLIENT_PREFIX)), label)
-        return Borrower(self._queue, devices, ttl, inf if wait else 0.0, waited=waited, label=label, client=client)
+        client_ids = (name for name in devices if isinstance(name, str) and name.startswith(CLIENT_PREFIX))
+        client = next(client_ids, label)
+        timeout = inf if wait else 0.0
+        return Borrower(self._queue, devices, ttl, timeout, waited=waited, label=label, client=client)
 
     def borrow(self, name: str, ttl: float, timeout: float | None) -> Borrower:
         """Request one service on behalf of an older release."""
         check_ttl(ttl)
         seconds = seconds_or_forever(timeout)
-        if (device := self._queue.devices.get(self._key or name)) is None:
+        device = self._queue.devices.get(self._key or name)
+        if device is None:
             raise ServiceNotFound(f"{name!r} is not registered with this provider")
         return Borrower(self._queue, [device.name], ttl, seconds, confirms=False)
 

@@ -28,7 +28,8 @@ class DeviceOwner:
 
     def __init__(self, server: Server) -> None:
         self.queue = LoanQueue(server)
-        self._server, self._lender = server, LoanEndpoint(self.queue)
+        self._server = server
+        self._lender = LoanEndpoint(self.queue)
         self._device_lenders: dict[str, LoanEndpoint] = {}  # by key
 
     def read_history(self, draft: Offer) -> LoanHistory:
@@ -45,8 +46,10 @@ class DeviceOwner:
         """Start lending an offer, and return it with its lender and loan state. See `Device` for the arguments."""
         lender = self._server.lend(self._lender, keep=inf)
         if offer.device:
-            device_lender = self._device_lenders[offer.key] = LoanEndpoint(self.queue, offer.key)
-            lender = Address.parse(self._server.serve(device_lender, f"{lender.object_id}.{offer.name[-12:]}"))
+            device_lender = LoanEndpoint(self.queue, offer.key)
+            self._device_lenders[offer.key] = device_lender
+            suffix = offer.name[-12:]  # the name ends in random digits
+            lender = Address.parse(self._server.serve(device_lender, f"{lender.object_id}.{suffix}"))
         device = Device(offer.key, offer.name, target, address, announce, history.journal, paused=bool(offer.unhealthy))
         self.queue.add(device, history.records)
         return replace(offer, lender=str(lender), on_loan=bool(history.records))
@@ -54,5 +57,6 @@ class DeviceOwner:
     def remove(self, key: str) -> None:
         """Stop lending an offer. Idempotent."""
         self.queue.remove(key)
-        if (device_lender := self._device_lenders.pop(key, None)) is not None:
+        device_lender = self._device_lenders.pop(key, None)
+        if device_lender is not None:
             self._server.unserve(device_lender)

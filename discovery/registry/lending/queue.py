@@ -40,6 +40,8 @@ class Device:
         announce: publishes whether the device is on loan, and returns the new revision.
         journal: its loan records. An object needs none, because it does not outlive its owner.
         lent_at: when it was last reserved. Of several free devices, a borrower gets the least recently lent.
+        paused: whether it is unhealthy, and therefore not lent.
+        holder: the borrower that has reserved or borrowed it.
         last_client: the `Borrower.client` of its latest loan.
         guard: ends the generators of `last_client` when a different client's loan starts.
     """
@@ -62,8 +64,13 @@ class Device:
 class Borrower(Stream):
     """The owner's record of one request, and then of its loan.
 
-    The first batch, `[address, revision, device name]`, arrives when a device is reserved. Fetching the second confirms
-    the loan, and fetching each further one renews it.
+    It is returned to the borrower as a stream, and each fetch from that stream moves it on:
+
+    1. Waiting: the first fetch joins the queue and blocks. `device` is None.
+    2. Reserved: `device` is set, and that fetch returns `[address, revision, device name]`.
+    3. On loan: the second fetch sets `confirmed`, and each further one renews the loan.
+
+    It can end in any state, which sets `ended`. If the owner ends it, `error` says why.
 
     Args:
         queue: the owner's queue.
@@ -96,7 +103,7 @@ class Borrower(Stream):
         self.client = client
         self.arrived_at = uptime() - waited
         self.deadline = uptime() + timeout
-        self.answered = threading.Event()
+        self.answered = threading.Event()  # set when it stops waiting, because it has a device or has ended
         self.ended = threading.Event()
         self.error: DiscoveryError | None = None
         self.device: Device | None = None
@@ -120,7 +127,7 @@ class Borrower(Stream):
         return [str(self.address), device.revision]
 
     def cancel(self) -> None:
-        """Handle the end of the borrower's connection."""
+        """Handle the end of the borrower's connection. A confirmed loan ends only if the borrower closed it."""
         self._queue.end(self, unless_confirmed=not self.left)
 
     def disconnect(self) -> None:
@@ -152,21 +159,26 @@ class LoanQueue:
             if records:
                 latest = max(records.values(), key=lambda record: rules.held_until(record, boot, now))
                 holder = Borrower(self, (), latest.ttl, label=latest.holder)
-                holder.device, holder.records, holder.confirmed = device, set(records), True
-                holder.since, holder.expires = latest.since, rules.held_until(latest, boot, now)
+                holder.device = device
+                holder.records = set(records)
+                holder.confirmed = True
+                holder.since = latest.since
+                holder.expires = rules.held_until(latest, boot, now)
                 device.holder = holder
             self.devices[device.key] = device
 
     def announced(self, key: str) -> None:
         """Start expiring the loan that a device inherited, if any, now that its end can be announced."""
         device = self.devices[key]
-        if (holder := device.holder) is not None and holder.address is None:
+        holder = device.holder
+        if holder is not None and holder.address is None:  # only an inherited loan has no address
             self._start_expiry(holder, device)
 
     def remove(self, key: str) -> None:
         """Remove a device and disconnect its borrower. The loan stays in the journal, for the device's next owner."""
         with self._lock:
-            if (device := self.devices.pop(key, None)) is None:
+            device = self.devices.pop(key, None)
+            if device is None:
                 return  # an earlier removal was interrupted by Ctrl-C
             error = ServiceNotFound(f"{key} is no longer registered")
             for borrower in list(self.waiting):
@@ -174,7 +186,8 @@ class LoanQueue:
                 if not borrower.accepts:
                     self.waiting.remove(borrower)
                     borrower.reject(error)
-            if (holder := device.holder) is not None:
+            holder = device.holder
+            if holder is not None:
                 device.holder = None
                 holder.reject(error)
                 holder.disconnect()
@@ -184,18 +197,20 @@ class LoanQueue:
     def set_paused(self, key: str, paused: bool) -> None:
         """Stop or resume lending a device. A running loan continues, and waiters keep waiting."""
         with self._lock:
-            if (device := self.devices.get(key)) is not None:
+            device = self.devices.get(key)
+            if device is not None:
                 device.paused = paused
                 self._reserve(device)
 
     def status(self) -> dict[str, tuple[str, float, int]]:
         """Return (holder, wall-clock start, number of waiters) for each device that is on loan, by name."""
+        loans = {}
         with self._lock:
-            return {
-                device.name: (holder.label, holder.since, sum(device.name in waiter.accepts for waiter in self.waiting))
-                for device in self.devices.values()
-                if (holder := device.holder) is not None
-            }
+            for device in self.devices.values():
+                if device.holder is not None:
+                    waiters = sum(device.name in waiter.accepts for waiter in self.waiting)
+                    loans[device.name] = (device.holder.label, device.holder.since, waiters)
+        return loans
 
     def wait(self, borrower: Borrower) -> Device:
         """Queue a request, and block until a device is reserved for it.
@@ -222,8 +237,11 @@ class LoanQueue:
                 if now >= borrower.deadline:
                     self.waiting.remove(borrower)
                     raise ServiceOnLoan(f"{devices[0].key} is on loan")
-            gathered = [at for device in devices if (at := device.registered_at + rules.GATHER_SECONDS) > now]
-            borrower.answered.wait(min(min([borrower.deadline, *gathered]) - now, threading.TIMEOUT_MAX))
+            # A new device is held back while its waiters gather, and nothing signals the end of that.
+            gather_ends = [device.registered_at + rules.GATHER_SECONDS for device in devices]
+            upcoming = [end for end in gather_ends if end > now]
+            wake_at = min([borrower.deadline, *upcoming])
+            borrower.answered.wait(min(wake_at - now, threading.TIMEOUT_MAX))
 
     def renew(self, borrower: Borrower) -> None:
         """Confirm or renew a loan, and record it before the borrower is told. Raises `LoanLost` if it has ended."""
@@ -241,7 +259,10 @@ class LoanQueue:
             borrower.records = {loan_id} if journal else set()
         if journal is not None:
             record = rules.LoanRecord(borrower.ttl, borrower.expires, boot_id(), borrower.label, borrower.since)
-            (journal.create if is_new else journal.update)(loan_id, record)
+            if is_new:
+                journal.create(loan_id, record)
+            else:
+                journal.update(loan_id, record)
             if borrower.ended.is_set() and borrower.error is None:  # it ended during the write
                 journal.delete(loan_id)
             self._check_running(borrower)  # a successor may have read the journal before the write
@@ -251,10 +272,13 @@ class LoanQueue:
 
         Returns the device's revision if it is now free, otherwise 0.
         """
-        if (device := self.devices.get(key)) is None:
+        device = self.devices.get(key)
+        if device is None:
             return 0
         loan_id = device.journal.loan_id(address) if device.journal else ""
-        if (holder := device.holder) is not None and (str(holder.address) == address or holder.records == {loan_id}):
+        holder = device.holder
+        # An inherited loan has no address, so its record identifies it.
+        if holder is not None and (str(holder.address) == address or holder.records == {loan_id}):
             self.end(holder)
         if device.journal is not None:  # a disconnect may have ended the loan, but not yet deleted its record
             device.journal.delete(loan_id)
@@ -301,8 +325,12 @@ class LoanQueue:
                 continue
             on_loan = ServiceOnLoan(f"{device.key} is on loan to {borrower.label or 'another client'}")
             borrower.address = self._server.lend_alone(device.target, device.address, on_loan)
-            device.holder, borrower.device, borrower.since = borrower, device, time.time()
-            device.lent_at, device.revision = uptime(), device.announce(True)
+            device.holder = borrower
+            borrower.device = device
+            borrower.since = time.time()
+            reserved_at = uptime()
+            device.revision = device.announce(True)
+            device.lent_at = reserved_at
             borrower.answered.set()
 
     def _end_generators_of_others(self, device: Device, borrower: Borrower) -> None:

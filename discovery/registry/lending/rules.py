@@ -43,8 +43,9 @@ def next_borrower(waiting: Iterable[W], device: str, registered_at: float, now: 
     """Return the request that gets a free device, or None if the device stays free for now."""
     interested = (waiter for waiter in waiting if device in waiter.accepts)
     oldest = min(interested, key=lambda waiter: waiter.arrived_at, default=None)
-    if oldest is not None and oldest.arrived_at < registered_at and now < registered_at + GATHER_SECONDS:
-        return None
+    is_gathering = now < registered_at + GATHER_SECONDS
+    if oldest is not None and is_gathering and oldest.arrived_at < registered_at:
+        return None  # an even older waiter may not have discovered the device yet
     return oldest
 
 
@@ -82,4 +83,6 @@ def give_up_at(started_at: float, timeout: float, listening_since: float, *, own
     """
     if owner_responded:
         return max(started_at + timeout, listening_since + DISCOVERY_SECONDS)
-    return started_at + max(DISCOVERY_SECONDS, timeout if timeout < inf else 0.0)
+    if timeout < inf:
+        return started_at + max(DISCOVERY_SECONDS, timeout)
+    return started_at + DISCOVERY_SECONDS

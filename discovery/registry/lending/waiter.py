@@ -65,7 +65,10 @@ class Reservation(NamedTuple):
 
 
 class LoanRequest:
-    """One request to one owner, sent from a separate thread. It sets `wakeup` once it has an `outcome`."""
+    """One request to one owner, sent from a separate thread. It sets `wakeup` once it has an `outcome`.
+
+    If all devices are on loan, it waits in the owner's queue if `queues` is true. Otherwise it is a *try*, and fails.
+    """
 
     def __init__(self, client: Client, offers: Sequence[Offer], terms: Terms, wakeup: Wakeup, *, queues: bool) -> None:
         self.offers = {offer.name: offer for offer in offers}
@@ -173,13 +176,19 @@ class LoanWaiter:
                     if self._wakeup.canceled or self._view.closed:
                         why = "was canceled" if self._wakeup.canceled else "ended because the registry was closed"
                         raise RequestCanceled(f"The wait for {self._terms.url} {why}")
-                    if loan := self._collect():
+                    loan = self._collect()
+                    if loan:
                         return loan
-                    owners, now, deadline = self._owners(), uptime(), self._deadline()
+                    owners = self._owners()
+                    now = uptime()
+                    deadline = self._deadline()
                     self._send(owners, now, deadline)
                     if now >= deadline and not self._is_trying(owners):
                         raise self._timeout_error(owners, where())
-                    self._wakeup.wait(min(deadline - now, STAGGER_SECONDS) if now < deadline else STAGGER_SECONDS)
+                    pause = STAGGER_SECONDS
+                    if now < deadline:
+                        pause = min(deadline - now, pause)
+                    self._wakeup.wait(pause)
         finally:
             for request in self._requests.values():
                 request.close()
@@ -207,7 +216,8 @@ class LoanWaiter:
         return ConnectionLost(f"Cannot reach the owner of {self._terms.url} at {request.lender.place}")
 
     def _deadline(self) -> float:
-        self._owner_responded |= any(request.accepted for request in self._requests.values())
+        if any(request.accepted for request in self._requests.values()):
+            self._owner_responded = True
         return rules.give_up_at(
             self._started_at, self._terms.timeout, self._listening_since, owner_responded=self._owner_responded
         )
@@ -256,25 +266,32 @@ class LoanWaiter:
         """Try the next owner with devices that were not requested yet. Once there is none, queue at all owners."""
         if any(_is_try(request) and now < request.sent_at + STAGGER_SECONDS for request in self._requests.values()):
             return
+        has_time = now < deadline
+        is_discovery_over = now >= self._started_at + rules.DISCOVERY_SECONDS
+        queues = is_discovery_over and has_time  # an owner that appears this late gets no try first
         for owner, offers in owners.items():
             if self._is_new(owner, offers):
-                queues = self._started_at + rules.DISCOVERY_SECONDS <= now < deadline
                 self._request(owner, offers, queues=queues)
                 if not queues:
                     return
         for owner, offers in owners.items():
             request = self._requests[owner]
             may_retry = isinstance(request.outcome, Exception) and now >= request.sent_at + RETRY_SECONDS
-            if now < deadline and (may_retry or (isinstance(request.outcome, ServiceOnLoan) and not request.queues)):
+            try_found_all_on_loan = isinstance(request.outcome, ServiceOnLoan) and not request.queues
+            if has_time and (may_retry or try_found_all_on_loan):
                 self._request(owner, offers, queues=True)
 
     def _request(self, owner: str, offers: list[Offer], *, queues: bool) -> None:
-        if previous := self._requests.get(owner):
+        previous = self._requests.get(owner)
+        if previous:
             previous.close()
-        request = self._requests[owner] = LoanRequest(self._client, offers, self._terms, self._wakeup, queues=queues)
-        request.send(uptime() - self._started_at if queues else 0.0)
+        request = LoanRequest(self._client, offers, self._terms, self._wakeup, queues=queues)
+        self._requests[owner] = request
+        waited = uptime() - self._started_at if queues else 0.0
+        request.send(waited)
 
     def _is_new(self, owner: str, offers: list[Offer]) -> bool:
+        """Return whether an owner has a device that was not requested yet."""
         request = self._requests.get(owner)
         return request is None or any(offer.name not in request.offers for offer in offers)
 
