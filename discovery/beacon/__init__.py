@@ -138,7 +138,9 @@ class Beacon:
         if self._engine is not None:
             return self
         with multicast_errors(self.interfaces):
-            self._engine, self._forked = Engine.open(self.interfaces, self.period), fork_detector()
+            engine = Engine.open(self.interfaces, self.period)
+            self._forked = fork_detector()
+            self._engine = engine
         return self
 
     def close(self) -> None:
@@ -212,15 +214,17 @@ class Beacon:
             BadAnnouncement: an argument is invalid.
             MulticastUnavailable: the beacon is not started.
         """
-        if (qualified := service_type(type_)) == SERVICE_TYPE:
+        qualified = service_type(type_)
+        if qualified == SERVICE_TYPE:
             raise BadAnnouncement(f"{type_!r} is reserved. Use announce(), or another service type")
         check_number(port, "port", maximum=65535, integer=True, error=BadAnnouncement)
         if not all(map(is_ip_address, addresses)):
             raise BadAnnouncement(f"addresses must be a list of IP addresses, not {addresses!r}")
         unscoped = tuple(address.partition("%")[0] for address in addresses)
         packed = pack(properties or {})
-        host = hostname and local_hostname(hostname)
-        return self._add(LocalAnnouncement(new_name("dnssd"), name, port, packed, qualified, unscoped, host))
+        if hostname:
+            hostname = local_hostname(hostname)
+        return self._add(LocalAnnouncement(new_name("dnssd"), name, port, packed, qualified, unscoped, hostname))
 
     def browse(
         self, kind: str, callback: Callable[[Change, Sighting], object], *, hurry: bool = True
@@ -264,7 +268,9 @@ class Beacon:
         self.close()
 
     def __repr__(self) -> str:
-        return f"<Beacon on {self.interfaces or 'all interfaces'}, {'on' if self._engine else 'off'}>"
+        where = self.interfaces or "all interfaces"
+        state = "on" if self._engine else "off"
+        return f"<Beacon on {where}, {state}>"
 
     def _requery_while(self, is_waiting: Callable[[], bool]) -> None:
         """Call this after `browse` to make up for lost replies. `is_waiting` runs on the beacon's thread."""
@@ -283,7 +289,7 @@ class Beacon:
         """Schedule `work` on the beacon's thread. Do nothing if the beacon is stopped, or in a forked child."""
         engine = self._engine
         if engine is not None and not self._forked():
-            with contextlib.suppress(RuntimeError):
+            with contextlib.suppress(RuntimeError):  # the loop has just closed
                 engine.loop.call_soon_threadsafe(work, engine)
 
 

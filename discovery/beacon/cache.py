@@ -22,6 +22,7 @@ MAX_CACHED_ANNOUNCEMENTS = 10_000
 QUERY_KIND = ""
 """The announcement kind that asks all beacons to repeat their announcements."""
 TICKS_PER_PERIOD = 4
+_ROUNDING_ERROR_TICKS = 1e-6  # subtracted before rounding up, so that 12.000000001 ticks are 12, not 13
 _MAX_SUPERSEDED_RECORDS = 256  # superseded TXT records, remembered so that delayed copies can be ignored
 
 Callback = Callable[[Change, Sighting], object]
@@ -88,25 +89,30 @@ class SightingCache:
 
         This is true only one and three ticks after the second miss, so each announcement causes at most two queries.
         """
-        return any(
-            known.lifetime_ticks // EXPIRY_HEARTBEATS - known.expires + self.tick in (1, 3)
-            for known in self.known.values()
-        )
+        for known in self.known.values():
+            ticks_per_heartbeat = known.lifetime_ticks // EXPIRY_HEARTBEATS
+            second_miss = known.expires - ticks_per_heartbeat
+            if self.tick - second_miss in (1, 3):
+                return True
+        return False
 
     def forget(self, name: str) -> None:
         """Evict an announcement and notify its subscribers."""
-        if known := self.known.pop(name, None):
+        known = self.known.pop(name, None)
+        if known:
             del self._by_text[known.text]
             self._notify("removed", known.sighting)
 
     def receive(self, text: bytes, source: str, *, ended: bool) -> None:
         """Process TXT data received from the address `source`. `ended` means that its TTL is 0."""
-        if not ended and (known := self._by_text.get(text)):  # a heartbeat
+        known = self._by_text.get(text)
+        if known and not ended:  # a heartbeat
             known.expires = self.tick + known.lifetime_ticks
             if source == known.sighting.source:
                 known.source_expires = known.expires
             elif known.source_expires < self.tick:  # the sender or this host has lost the original network
-                known.sighting, known.source_expires = replace(known.sighting, source=source), known.expires
+                known.sighting = replace(known.sighting, source=source)
+                known.source_expires = known.expires
                 self._notify("changed", known.sighting)
             return
         name = peek_name(text)
@@ -115,10 +121,12 @@ class SightingCache:
             if known:
                 self._superseded.append((self.tick, known.text))
                 self.forget(name)
-        elif name and not any(
-            text == old_text and tick >= self.tick - self._superseded_ticks for tick, old_text in self._superseded
-        ):
+        elif name and not self._was_just_superseded(text):
             self._update(name, text, source, known)
+
+    def _was_just_superseded(self, text: bytes) -> bool:
+        earliest = self.tick - self._superseded_ticks
+        return any(text == old_text and tick >= earliest for tick, old_text in self._superseded)
 
     def _update(self, name: str, text: bytes, source: str, before: CachedAnnouncement | None) -> None:
         sighting = parse(text)
@@ -132,7 +140,8 @@ class SightingCache:
         if before is None and not self._has_room():
             return
         sighting = replace(sighting, source=source)
-        lifetime_ticks = math.ceil(EXPIRY_HEARTBEATS * TICKS_PER_PERIOD * sighting.period / self.period - 1e-6)
+        exact_ticks = EXPIRY_HEARTBEATS * TICKS_PER_PERIOD * sighting.period / self.period
+        lifetime_ticks = math.ceil(exact_ticks - _ROUNDING_ERROR_TICKS)
         expires = self.tick + lifetime_ticks
         self.known[name] = self._by_text[text] = CachedAnnouncement(text, sighting, lifetime_ticks, expires, expires)
         if before is None:

@@ -46,8 +46,10 @@ QUERY_DELAY_PERIODS = 1 / 3
 """With `hurry=False`, the first query is delayed by up to this fraction of a period."""
 RETRANSMIT_SECONDS = 0.125
 """Delay before a query or a goodbye to other beacons is sent again. zeroconf retransmits everything else."""
+_GOODBYE_TTL_SECONDS = 1
 _BATCH_ANNOUNCEMENTS = 10
 _BATCH_GAP_SECONDS = 0.005
+_CHANGES_PER_REPEAT = 3
 
 log = logging.getLogger("discovery")
 
@@ -96,8 +98,9 @@ class Engine:
         self.pace = period  # the current heartbeat interval
         self.cache = SightingCache(period, self.schedule_reply)
         host = socket.gethostname().partition(".")[0]
-        self.host = host, f"{re.sub('[^A-Za-z0-9-]', '-', host)[:50]}-{secrets.token_hex(4)}.local."
-        self.next_heartbeat_tick = 0  # in ticks
+        label = re.sub("[^A-Za-z0-9-]", "-", host)[:50]  # leaves room for the suffix in a DNS label
+        self.host = host, f"{label}-{secrets.token_hex(4)}.local."  # for instance names, and for our records
+        self.next_heartbeat_tick = 0
         self.last_heartbeat_at = uptime()
         self.revisions = itertools.count(1)
         self.local: dict[str, LocalAnnouncement] = {}
@@ -108,7 +111,8 @@ class Engine:
         self.goodbyes: OrderedDict[str, None] = OrderedDict()  # announcement names
         self.burst = 1  # peak queue length since the queues were last empty
         self.sending: asyncio.TimerHandle | None = None
-        self.query_pending = self.reply_scheduled = False
+        self.query_pending = False  # whether a query has arrived since the last reply
+        self.reply_scheduled = False  # whether a timer will call `reply`
         self.refreshing: asyncio.Task[None] | None = None
         self.heartbeat: asyncio.TimerHandle | None = None
         self.opened = contextlib.ExitStack()
@@ -214,11 +218,7 @@ class Engine:
             if is_overdue or self.cache.tick >= self.next_heartbeat_tick:
                 self.last_heartbeat_at = uptime()
                 self.repeat()
-                pace, self.pace = self.pace, next_heartbeat_seconds(self.pace, self.period, len(self.cache.known))
-                last = round(TICKS_PER_PERIOD * self.pace / self.period)
-                # Add jitter, because many beacons may start or change pace at the same moment.
-                first = math.ceil(last / 2) if self.pace != pace or not self.cache.tick else last
-                self.next_heartbeat_tick = self.cache.tick + random.randint(first, last)
+                self._schedule_heartbeat()
         with self.logging_errors():
             self.cache.advance()
             if (
@@ -227,6 +227,16 @@ class Engine:
                 and self.cache.has_missed_heartbeats()
             ):
                 self.query_all()  # Wi-Fi drops many multicast packets
+
+    def _schedule_heartbeat(self) -> None:
+        """Adapt the pace to the size of the network, and choose the tick of the next heartbeat."""
+        old_pace = self.pace
+        self.pace = next_heartbeat_seconds(old_pace, self.period, len(self.cache.known))
+        most_ticks = round(TICKS_PER_PERIOD * self.pace / self.period)
+        # Many beacons may start or change pace at the same moment.
+        needs_jitter = self.cache.tick == 0 or self.pace != old_pace
+        fewest_ticks = math.ceil(most_ticks / 2) if needs_jitter else most_ticks
+        self.next_heartbeat_tick = self.cache.tick + random.randint(fewest_ticks, most_ticks)
 
     # Sending
 
@@ -244,11 +254,13 @@ class Engine:
 
     def reply(self) -> None:
         """Repeat all announcements if a query has arrived since the last reply."""
-        self.reply_scheduled = self.query_pending
+        if not self.query_pending:
+            self.reply_scheduled = False
+            return
         self.query_pending = False
-        if self.reply_scheduled:
-            self.repeat()
-            self.loop.call_later(reply_cooldown_seconds(len(self.cache.known)), self.reply)
+        self.reply_scheduled = True  # further queries wait for the end of the cooldown
+        self.repeat()
+        self.loop.call_later(reply_cooldown_seconds(len(self.cache.known)), self.reply)
 
     def send_soon(self, delay: float) -> None:
         """Schedule the next batch in `delay` seconds, unless one is already scheduled."""
@@ -264,28 +276,32 @@ class Engine:
         self.sending = None
         waiting = len(self.changes) + len(self.repeats)
         self.burst = max(self.burst, waiting) if waiting else 1
-        turns = itertools.islice(itertools.cycle((*[self.changes] * 3, self.repeats)), 4 * _BATCH_ANNOUNCEMENTS)
-        keys = dict.fromkeys(
-            itertools.islice((queue.popitem(last=False)[0] for queue in turns if queue), _BATCH_ANNOUNCEMENTS)
-        )
-        gone = [self.goodbyes.popitem(last=False)[0] for _ in range(min(_BATCH_ANNOUNCEMENTS, len(self.goodbyes)))]
+        keys = _take_batch([self.changes] * _CHANGES_PER_REPEAT + [self.repeats])
+        gone = _take_batch([self.goodbyes])
         with self.logging_errors():
             for key in keys:
                 if key not in self.by_key:
                     self.network.withdraw(key)
-            self.network.signal([(name, goodbye(name)) for name in gone if name not in self.local], 1)
+            goodbyes = [(name, goodbye(name)) for name in gone if name not in self.local]
+            self.network.signal(goodbyes, _GOODBYE_TTL_SECONDS)
             current = [self.by_key[key] for key in keys if key in self.by_key]
             for local in current:
                 local.sent = True
             self.network.announce([self.service(local) for local in current])
-        self.send_soon(min(_BATCH_GAP_SECONDS, self.period / 2 * _BATCH_ANNOUNCEMENTS / self.burst))
+        longest_gap = self.period / 2 * _BATCH_ANNOUNCEMENTS / self.burst  # sends the whole burst in half a period
+        self.send_soon(min(_BATCH_GAP_SECONDS, longest_gap))
 
     def service(self, local: LocalAnnouncement) -> ServiceRecords:
         """Return an announcement's records. They live for three periods, so browsers notice a crash when beacons do."""
         text = local.packed or b"\0"  # a TXT record is never empty: RFC 6763, section 6.1
         if local.type == SERVICE_TYPE:
             text = txt_header(local.name, self.network.addresses, self.pace, local.revision) + local.packed
-        host = local.hostname or (f"{local.name}.local." if local.addresses else self.host[1])
+        if local.hostname:
+            host = local.hostname
+        elif local.addresses:
+            host = f"{local.name}.local."
+        else:
+            _, host = self.host
         return ServiceRecords(
             local.type, local.instance_name, host, local.port, text, record_ttl_seconds(self.pace), local.addresses
         )
@@ -311,7 +327,8 @@ class Engine:
         """Announce under the first instance name that this beacon does not use, numbering from `first`."""
         # Other browsers identify a service by its name, so that must survive a restart. Beacons use the TXT record.
         pid = os.getpid() if local.type == SERVICE_TYPE else None
-        candidates = (instance(local.subject, self.host[0], pid, number) for number in itertools.count(first))
+        host, _ = self.host
+        candidates = (instance(local.subject, host, pid, number) for number in itertools.count(first))
         local.instance_name = next(
             instance_name for instance_name in candidates if service_key(instance_name, local.type) not in self.by_key
         )
@@ -321,18 +338,22 @@ class Engine:
     def rename(self, key: str) -> None:
         """Give up an instance name that another host uses. A goodbye would remove that host's service too."""
         self.network.withdraw(key, goodbye=False)
-        if local := self.by_key.pop(key, None):
+        local = self.by_key.pop(key, None)
+        if local:
             self.assign_instance_name(local, first=random.randint(2, 999))
 
     def update(self, name: str, packed: bytes) -> None:
         """Publish new properties, unless the announcement was withdrawn."""
-        if local := self.local.get(name):
-            local.packed, local.revision = packed, next(self.revisions)
+        local = self.local.get(name)
+        if local:
+            local.packed = packed
+            local.revision = next(self.revisions)
             self.send_change(local.key)
 
     def withdraw(self, name: str) -> None:
         """Withdraw an announcement. One that was never sent needs no goodbye."""
-        if local := self.local.pop(name, None):
+        local = self.local.pop(name, None)
+        if local:
             del self.by_key[local.key]
             self.send_change(local.key)
             if local.sent:
@@ -383,3 +404,15 @@ class Engine:
         ttl = record_ttl_seconds(self.period)
         self.network.signal(query, ttl)
         self.loop.call_later(RETRANSMIT_SECONDS, self.network.signal, query, ttl)
+
+
+def _take_batch(turns: list[OrderedDict[str, None]]) -> list[str]:
+    """Remove and return a batch of distinct entries. The queues take turns, and each gives its oldest entry."""
+    taken = []
+    for queue in turns * _BATCH_ANNOUNCEMENTS:
+        if queue:
+            entry, _ = queue.popitem(last=False)
+            taken.append(entry)
+            if len(taken) == _BATCH_ANNOUNCEMENTS:
+                break
+    return list(dict.fromkeys(taken))

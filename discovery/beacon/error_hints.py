@@ -33,4 +33,5 @@ def is_out_of_files(exc: BaseException | None) -> bool:
 def explain(exc: BaseException) -> str:
     """Return an exception's message, followed by the suggested fix if there is one."""
     hint = ERRNO_HINTS.get(exc.errno or 0) if isinstance(exc, OSError) else None
-    return (str(exc) or repr(exc)) + (f": {hint}" if hint else "")
+    message = str(exc) or repr(exc)
+    return f"{message}: {hint}" if hint else message

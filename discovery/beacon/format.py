@@ -91,7 +91,8 @@ def pack(properties: Mapping[str, str]) -> bytes:
     Raises:
         BadAnnouncement: a property is invalid, or the properties are too large.
     """
-    if reserved := [key for key in properties if isinstance(key, str) and key.startswith("_")]:
+    reserved = [key for key in properties if isinstance(key, str) and key.startswith("_")]
+    if reserved:
         raise BadAnnouncement(f"Property key {reserved[0]!r} is reserved. Remove the leading underscore")
     packed = _encode_pairs(properties.items())
     if len(packed) > MAX_PROPERTIES_BYTES:
@@ -103,11 +104,14 @@ def txt_header(name: str, addresses: Sequence[str], period: float, revision: int
     """Encode the header that precedes the properties. Addresses are dropped from the end until it fits."""
     for count in range(min(len(addresses), MAX_ADDRESSES), -1, -1):
         known = addresses[:count]
-        pairs = [(_ID, name), (_ADDRESSES, ",".join(ip for ip in known if ":" not in ip))]
-        if ipv6 := ",".join(ip for ip in known if ":" in ip):
+        ipv4 = ",".join(ip for ip in known if ":" not in ip)
+        ipv6 = ",".join(ip for ip in known if ":" in ip)
+        pairs = [(_ID, name), (_ADDRESSES, ipv4)]
+        if ipv6:
             pairs.append((_ADDRESSES6, ipv6))
         pairs += [(_PERIOD, f"{period:g}"), (_REVISION, str(revision))]
-        if sum(len(key) + len(value) + 2 for key, value in pairs) <= MAX_HEADER_BYTES:
+        size = sum(len(key) + len(value) + 2 for key, value in pairs)  # with each pair's length byte and `=`
+        if size <= MAX_HEADER_BYTES:
             break
     return _encode_pairs(pairs)
 
@@ -135,7 +139,10 @@ def with_period(text: bytes, period: float) -> bytes:
 
 def peek_name(text: bytes) -> str:
     """Return the announcement's name without parsing the rest, or an empty string if the data is not a beacon's."""
-    named = _NAME.fullmatch(text[1 : 1 + text[0]]) if text else None
+    if not text:
+        return ""
+    size = text[0]
+    named = _NAME.fullmatch(text[1 : 1 + size])
     return named[1].decode() if named else ""
 
 
@@ -181,7 +188,7 @@ def _is_address(text: str) -> bool:
 
 def instance(subject: str, host: str, pid: int | None, number: int) -> str:
     """Return a DNS-SD instance name such as `Stock on web1 (4711)`. A `number` above 1 is appended as a suffix."""
-    tail = f" on {_dns_label(host, 24)}"
+    tail = f" on {_dns_label(host, size=24)}"
     if pid is not None:
         tail += f" ({pid})"
     if number > 1:

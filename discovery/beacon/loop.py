@@ -60,7 +60,8 @@ def running_loop() -> Iterator[BeaconLoop]:
             except RuntimeError as exc:  # under gevent all threads are one thread, which can run only one loop
                 started.set_exception(exc)
             else:
-                if leftover := asyncio.all_tasks(loop):  # Ctrl-C interrupted start-up
+                leftover = asyncio.all_tasks(loop)
+                if leftover:  # Ctrl-C interrupted start-up
                     for task in leftover:
                         task.cancel()
                     loop.run_until_complete(asyncio.wait(leftover))

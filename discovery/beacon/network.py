@@ -55,7 +55,7 @@ class MdnsNetwork:
         self.responders: dict[MdnsLink, Responder] = {}
         self.addresses: list[str] = []  # of all interfaces, for the TXT record
         self._link_addresses: dict[MdnsLink, tuple[str, ...]] = {}  # of each interface, for the A and AAAA records
-        self._opened_for: list[Interface] | None = None
+        self._opened_for: list[Interface] | None = None  # the interfaces of the last `refresh`, or None if it failed
         self._logged: set[int | None] = set()
 
     def is_stale(self) -> bool:
@@ -71,26 +71,35 @@ class MdnsNetwork:
         Raises:
             OSError, ImportError: no interface is usable, or the interfaces cannot be listed.
         """
-        self._opened_for, found = None, interfaces(self._chosen)
-        wanted = [part for link in select_links(found, chosen=self._chosen is not None) for part in link.by_network()]
+        found = interfaces(self._chosen)
+        self._opened_for = None
+        selected = select_links(found, chosen=self._chosen is not None)
+        wanted = [part for link in selected for part in link.by_network()]
+
         before = set(self.responders)
         for link in before.difference(wanted):
             await self.responders.pop(link).close()
         self._link_addresses = {link: _link_addresses(link, wanted) for link in wanted}
-        errors = {link: error for link in wanted if link not in before and (error := await self._open(link))}
+        errors = await self._open_each([link for link in wanted if link not in before])
+        # Packets are sent in this order, which `select_links` has chosen.
         self.responders = {link: self.responders[link] for link in wanted if link not in errors}
         self.addresses = advertised_addresses(list(self.responders))
+
         if not self.responders:
-            raise next(iter(errors.values()), OSError("no interface has an address"))
+            if errors:
+                raise next(iter(errors.values()))
+            raise OSError("no interface has an address")
         for link, error in errors.items():
             self._log_error(link, error)
-        self._opened_for = None if errors else found
+        if not errors:
+            self._opened_for = found
         return before != set(self.responders)
 
     async def close(self) -> None:
         """Close all responders."""
         while self.responders:
-            await self.responders.popitem()[1].close()
+            _, responder = self.responders.popitem()
+            await responder.close()
 
     def announce(self, services: Sequence[ServiceRecords]) -> None:
         """Register or repeat services. Those without addresses get the addresses of each interface."""
@@ -107,6 +116,15 @@ class MdnsNetwork:
         """Send (name, data) pairs to other beacons."""
         for responder in self.responders.values():
             responder.signal(txt_records, ttl)
+
+    async def _open_each(self, links: Sequence[MdnsLink]) -> dict[MdnsLink, OSError]:
+        """Open a responder on each link, and return the errors of those that failed."""
+        errors = {}
+        for link in links:
+            error = await self._open(link)
+            if error:
+                errors[link] = error
+        return errors
 
     async def _open(self, link: MdnsLink) -> OSError | None:
         from discovery.beacon.responder import Responder  # raises the ImportError that was suppressed above
@@ -130,7 +148,9 @@ class MdnsNetwork:
         """Log each kind of error once. Some tunnels never carry multicast, so that alone is not a warning."""
         if exc.errno not in self._logged and exc.errno not in _TRANSIENT_ERRORS:
             self._logged.add(exc.errno)
-            level = logging.WARNING if exc.errno in ERRNO_HINTS or list(self.responders) == [link] else logging.INFO
+            has_fix = exc.errno in ERRNO_HINTS
+            is_only_link = list(self.responders) == [link]
+            level = logging.WARNING if has_fix or is_only_link else logging.INFO
             log.log(level, "mDNS is unavailable on %s: %s", link.name, explain(exc))
 
 
@@ -138,9 +158,10 @@ class MdnsNetwork:
 def multicast_errors(chosen: Sequence[str] | None) -> Iterator[None]:
     """Check that the chosen interfaces exist, and convert any error in the block to `MulticastUnavailable`."""
     try:
-        if unknown := [selector for selector in chosen or () if not interfaces([selector])]:
-            has = format_interfaces(interfaces())
-            raise MulticastUnavailable(f"Not an address of this host: {', '.join(unknown)}. Available: {has}")
+        unknown = [selector for selector in chosen or () if not interfaces([selector])]
+        if unknown:
+            available = format_interfaces(interfaces())
+            raise MulticastUnavailable(f"Not an address of this host: {', '.join(unknown)}. Available: {available}")
         yield
     except MulticastUnavailable:
         raise

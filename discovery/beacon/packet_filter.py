@@ -24,7 +24,18 @@ UNICAST_PACKETS_PER_SECOND = 100
 """Limit on unicast replies, so that queries with a spoofed source cannot flood a host."""
 
 _LINUX = sys.platform == "linux"
-_IP_PKTINFO, _IP_MULTICAST_ALL, _SO_BINDTODEVICE = 8, 49, 25  # Linux-only socket options
+_ANCILLARY_BYTES = 64
+
+# Linux-only socket options
+_IP_PKTINFO = 8
+_IP_MULTICAST_ALL = 49
+_SO_BINDTODEVICE = 25
+
+# The flags of a DNS header
+_RESPONSE_FLAG = 0x8000
+_OPCODE_MASK = 0x7800
+_RESPONSE_CODE_MASK = 0x000F
+_MUST_BE_ZERO = _OPCODE_MASK | _RESPONSE_CODE_MASK  # RFC 6762, sections 18.3 and 18.11
 
 
 class FilteredTransport(asyncio.DatagramTransport):
@@ -93,7 +104,8 @@ class FilteredTransport(asyncio.DatagramTransport):
         self._sock.close()
 
     def _can_unicast(self) -> bool:
-        if (now := self._loop.time()) >= self._window_ends:
+        now = self._loop.time()
+        if now >= self._window_ends:
             self._window_ends = now + 1
             self._unicast_budget = UNICAST_PACKETS_PER_SECOND
         return self._unicast_budget > 0
@@ -112,17 +124,22 @@ class FilteredTransport(asyncio.DatagramTransport):
         if not _LINUX:
             data, sender = self._sock.recvfrom(MAX_PACKET_BYTES)
             return data, sender, self._link.is_on_link(sender[0])
-        data, ancillary, _, sender = self._sock.recvmsg(MAX_PACKET_BYTES, 64)
-        pktinfo = ancillary[0][2] if ancillary else b""
-        return data, sender, pktinfo.startswith(self._pktinfo[0]) and pktinfo.endswith(self._pktinfo[1])
+        data, ancillary, _, sender = self._sock.recvmsg(MAX_PACKET_BYTES, _ANCILLARY_BYTES)
+        if not ancillary:
+            return data, sender, False
+        _, _, pktinfo = ancillary[0]
+        first_field, last_field = self._pktinfo
+        is_multicast = pktinfo.startswith(first_field) and pktinfo.endswith(last_field)
+        return data, sender, is_multicast
 
     def _accepts(self, data: bytes, sender: Any, is_multicast: bool) -> bool:
         flags = int.from_bytes(data[2:4])
-        if flags & 0x780F:  # a non-zero opcode or response code: RFC 6762, sections 18.3 and 18.11
+        if flags & _MUST_BE_ZERO:
             return False
-        if flags & 0x8000:  # a response
+        if flags & _RESPONSE_FLAG:
             return is_multicast
-        if sender[1] != PORT and not self._can_unicast():  # don't build a reply that would be dropped
+        needs_unicast_reply = sender[1] != PORT
+        if needs_unicast_reply and not self._can_unicast():  # don't build a reply that would be dropped
             return False
         return is_multicast or self._link.is_on_link(sender[0])
 
@@ -136,7 +153,7 @@ def _pin_to_interface(sock: socket.socket, link: MdnsLink) -> None:
     if sock.getsockname()[0] == "0.0.0.0":
         # zeroconf joins the group by address, which picks the wrong interface when two share one.
         with contextlib.suppress(OSError):  # normally already a member
-            membership = socket.inet_aton(GROUPS[4]) + struct.pack("@4xi", link.number)
+            membership = socket.inet_aton(GROUPS[4]) + struct.pack("@4xi", link.number)  # an ip_mreqn, with no address
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
     # Never clear IP_MULTICAST_ALL on a socket that is not bound to a device: Linux would then hand its packets to any
     # socket in the SO_REUSEPORT group.

@@ -36,6 +36,7 @@ MAX_PARSED_PACKETS = 2048
 PACKET_BYTES = 1232
 """Heartbeats fit the 1280-byte MTU of many tunnels. zeroconf alone would fill 1460 bytes."""
 _AUTHORITATIVE_RESPONSE = 0x8400  # header flags: RFC 6762, section 18
+_RECORD_OVERHEAD_BYTES = 40  # an estimate of a record's size, apart from its name and any TXT data
 
 # zeroconf logs every failed attempt to open a socket. We retry, and report the failure once with its fix.
 logging.getLogger("zeroconf").addFilter(lambda entry: entry.threadName != THREAD_NAME or entry.levelno < logging.INFO)
@@ -74,8 +75,10 @@ class Responder(RecordUpdateListener):
             OSError: the interface is unusable, or zeroconf bypassed the packet filter.
         """
         transport_factory.set(self._make_transport)
+        # zeroconf selects an IPv4 interface by address, and an IPv6 one by index.
+        interfaces = self.link.source_addresses if self.link.version == 4 else [self.link.number]
         try:
-            self._aiozc = AsyncZeroconf(self.link.source_addresses if self.link.version == 4 else [self.link.number])
+            self._aiozc = AsyncZeroconf(interfaces)
         except RuntimeError as exc:  # the interface has just disappeared
             raise OSError(errno.ENODEV, str(exc)) from None
         self._zeroconf = self._aiozc.zeroconf
@@ -96,7 +99,7 @@ class Responder(RecordUpdateListener):
         """Close the sockets without sending goodbyes: the services may live on at another address."""
         for task in self._broadcasts.values():
             task.cancel()
-        self._zeroconf.generate_unregister_all_services()
+        self._zeroconf.generate_unregister_all_services()  # only builds the goodbyes, and leaves `async_close` none
         await self._aiozc.async_close()
 
     def announce(self, services: Iterable[ServiceRecords]) -> None:
@@ -115,7 +118,9 @@ class Responder(RecordUpdateListener):
     def withdraw(self, key: str, *, goodbye: bool) -> None:
         """Unregister a service, if it is registered."""
         if key in self._services:
-            self._broadcast(key, self._unregister if goodbye else self._abandon, self._services.pop(key)[1])
+            _, info = self._services.pop(key)
+            change = self._unregister if goodbye else self._abandon
+            self._broadcast(key, change, info)
 
     def signal(self, txt_records: Iterable[tuple[str, bytes]], ttl: int) -> None:
         """Send (name, data) pairs as TXT records that only beacons read."""
@@ -176,12 +181,15 @@ class Responder(RecordUpdateListener):
                 if len(self._parsed) >= MAX_PARSED_PACKETS:
                     del self._parsed[next(iter(self._parsed))]
                 self._parsed[data] = txt_records
-        elif txt_records[0][0] in self._services:  # zeroconf rate-limits replies by when it last saw its own records
-            self._parse(protocol, data, sender)
+        else:
+            first_key, _, _ = txt_records[0]
+            if first_key in self._services:  # zeroconf rate-limits replies by when it last saw its own records
+                self._parse(protocol, data, sender)
         for _, text, expired in txt_records:
             self._on_text(self.link, sender[0], text, expired)
 
     def _parse(self, protocol: asyncio.DatagramProtocol, data: bytes, sender: Any) -> list[tuple[str, bytes, bool]]:
+        """Pass a packet to zeroconf, and return the TXT records that it reports to `async_update_records` meanwhile."""
         self._txt_records = []
         protocol.datagram_received(data, sender)
         return self._txt_records
@@ -191,7 +199,9 @@ class Responder(RecordUpdateListener):
         out = DNSOutgoing(_AUTHORITATIVE_RESPONSE)
         size = 0
         for record in records:
-            estimate = len(record.name.encode()) + (len(record.text) if isinstance(record, DNSText) else 0) + 40
+            estimate = len(record.name.encode()) + _RECORD_OVERHEAD_BYTES
+            if isinstance(record, DNSText):
+                estimate += len(record.text)
             if size and size + estimate > PACKET_BYTES:
                 self._zeroconf.async_send(out)
                 out = DNSOutgoing(_AUTHORITATIVE_RESPONSE)
@@ -212,7 +222,8 @@ class Responder(RecordUpdateListener):
             if not task.cancelled():
                 task.result()  # raises into the loop's exception handler
 
-        if previous := self._broadcasts.get(key):
+        previous = self._broadcasts.get(key)
+        if previous:
             previous.cancel()
         self._broadcasts[key] = asyncio.create_task(change(info))
         self._broadcasts[key].add_done_callback(finished)
@@ -225,12 +236,16 @@ class Responder(RecordUpdateListener):
         await announcing
 
     async def _unregister(self, info: ServiceInfo) -> None:
-        await (await self._zeroconf.async_unregister_service(info))
+        sending_goodbyes = await self._zeroconf.async_unregister_service(info)
+        await sending_goodbyes
         await asyncio.sleep(MAX_REPLY_DELAY_SECONDS)  # a reply that was already queued brings the service back
-        self._zeroconf.async_send(self._zeroconf.generate_service_broadcast(info, 0, broadcast_addresses=False))
+        last_goodbye = self._zeroconf.generate_service_broadcast(info, 0, broadcast_addresses=False)  # a TTL of 0
+        self._zeroconf.async_send(last_goodbye)
 
     async def _abandon(self, info: ServiceInfo) -> None:
-        asyncio.ensure_future(await self._zeroconf.async_unregister_service(info)).cancel()
+        """Unregister a service without goodbyes. zeroconf sends those from a task, which is canceled before it runs."""
+        sending_goodbyes = await self._zeroconf.async_unregister_service(info)
+        asyncio.ensure_future(sending_goodbyes).cancel()
 
 
 def _service_info(service: ServiceRecords) -> ServiceInfo:

@@ -25,7 +25,10 @@ MAX_GROWTH_FACTOR = 1.5
 HYSTERESIS_FACTOR = 1.25
 """The period stays unchanged within this factor of the ideal, because every receiver has to parse a change."""
 REPLY_SECONDS_PER_ANNOUNCEMENT = 0.0005
+_MIN_REPLY_WINDOW_SECONDS = 0.03
 MAX_REPLY_WINDOW_SECONDS = 0.5
+_MIN_REPLY_COOLDOWN_SECONDS = 0.1
+_COOLDOWN_SECONDS_PER_ANNOUNCEMENT = 4 * REPLY_SECONDS_PER_ANNOUNCEMENT
 MAX_REPLY_COOLDOWN_SECONDS = 0.3
 """Must stay below the 0.4 s for which a registry listens before it claims a name."""
 QUERY_TIMEOUT_SECONDS = 0.9
@@ -53,8 +56,10 @@ def next_heartbeat_seconds(pace: float, period: float, announcements: int) -> fl
         period: the configured period, which is the minimum.
         announcements: how many announcements are known.
     """
-    wanted = max(period, min(MAX_HEARTBEAT_SECONDS, period * math.sqrt(announcements / LARGE_NETWORK_ANNOUNCEMENTS)))
-    if pace / HYSTERESIS_FACTOR <= wanted <= pace * HYSTERESIS_FACTOR and wanted != period:
+    scaled = period * math.sqrt(announcements / LARGE_NETWORK_ANNOUNCEMENTS)
+    wanted = max(period, min(MAX_HEARTBEAT_SECONDS, scaled))
+    is_close_enough = pace / HYSTERESIS_FACTOR <= wanted <= pace * HYSTERESIS_FACTOR
+    if is_close_enough and wanted != period:  # a small network always returns to the exact period
         return pace
     return min(wanted, pace * MAX_GROWTH_FACTOR)
 
@@ -71,7 +76,8 @@ def reply_window_seconds(announcements: int) -> float:
     so one serves all pending queries. Unicast replies would need a port per process, since all processes on a host
     share 5353, and a spoofed query could direct them at a victim.
     """
-    return min(MAX_REPLY_WINDOW_SECONDS, max(0.03, REPLY_SECONDS_PER_ANNOUNCEMENT * announcements))
+    seconds = REPLY_SECONDS_PER_ANNOUNCEMENT * announcements
+    return min(MAX_REPLY_WINDOW_SECONDS, max(_MIN_REPLY_WINDOW_SECONDS, seconds))
 
 
 def reply_cooldown_seconds(announcements: int) -> float:
@@ -79,4 +85,5 @@ def reply_cooldown_seconds(announcements: int) -> float:
 
     When many hosts start together, each then replies a few times per second rather than once per query.
     """
-    return max(0.1, min(MAX_REPLY_COOLDOWN_SECONDS, 4 * REPLY_SECONDS_PER_ANNOUNCEMENT * announcements))
+    seconds = _COOLDOWN_SECONDS_PER_ANNOUNCEMENT * announcements
+    return max(_MIN_REPLY_COOLDOWN_SECONDS, min(MAX_REPLY_COOLDOWN_SECONDS, seconds))
