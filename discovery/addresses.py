@@ -11,6 +11,7 @@ import socket
 import threading
 from collections.abc import Sequence
 from ipaddress import IPv4Interface, IPv6Interface, ip_address
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,6 +29,7 @@ DNS_REFRESH_SECONDS = 10.0
 DNS_WAIT_SECONDS = 0.3
 """How long a caller blocks on the first resolution of a host name."""
 _DEFAULT_ROUTE_PROBES = "192.0.2.1", "2001:db8::1"  # documentation addresses, which only a default route matches
+_ANY_PORT = 9  # nothing is sent to it
 
 
 class _Snapshot(NamedTuple):
@@ -50,7 +52,8 @@ def configured_interfaces(given: Sequence[str] | None = None) -> list[str] | Non
     if given is not None:
         return list(given)
     named = re.split(r"[\s,;]+", read_variable("POLITICS_INTERFACES"))
-    return ["127.0.0.1" if selector == "localhost" else selector for selector in named if selector] or None
+    selectors = ["127.0.0.1" if selector == "localhost" else selector for selector in named if selector]
+    return selectors or None
 
 
 def local_interfaces(chosen: Sequence[str] | None = None) -> list[Interface]:
@@ -84,15 +87,20 @@ def advertised_hosts(chosen: Sequence[str] | None = None, toward: Sequence[str] 
 def is_advertisable(address: str, chosen: Sequence[str] | None = None) -> bool:
     """Return whether a local address is on a `chosen` interface and usable by other hosts."""
     snapshot = _snapshot(chosen, ())
-    if not snapshot.local:  # interfaces cannot be listed
-        return bool(address) and not any(ip.is_loopback or ip.is_link_local for ip in [ip_address(address)])
-    return address in snapshot.external
+    if snapshot.local:
+        return address in snapshot.external
+    # Interfaces cannot be listed, so judge by the address alone.
+    if not address:
+        return False
+    ip = ip_address(address)
+    return not ip.is_loopback and not ip.is_link_local
 
 
 def loopback_id() -> str:
     """Return an ID that processes share if they have the same loopback interface. It is empty outside Linux."""
     try:
-        boot, namespace = Path("/proc/sys/kernel/random/boot_id").read_text(), os.readlink("/proc/self/ns/net")
+        boot = Path("/proc/sys/kernel/random/boot_id").read_text()
+        namespace = os.readlink("/proc/self/ns/net")
     except OSError:
         return ""
     return hashlib.sha256(f"{boot}{namespace}".encode()).hexdigest()[:12]
@@ -100,9 +108,13 @@ def loopback_id() -> str:
 
 def is_this_host(host: str) -> bool:
     """Return whether an address or host name belongs to this host. It does not while the name is unresolved."""
-    if is_loopback(host) or is_loopback(address := _cached_address(host).partition("%")[0]):
+    if is_loopback(host):
         return True
-    if local := local_interfaces():
+    address = _cached_address(host).partition("%")[0]
+    if is_loopback(address):
+        return True
+    local = local_interfaces()
+    if local:
         return any(address == str(ours.ip) for ours in local)
     return bool(address) and source_address_for(address) == address  # interfaces cannot be listed
 
@@ -187,24 +199,27 @@ def _cached_address(host: str) -> str:
     if is_ip_address(host):
         return host
     known = _resolved_names.get(host)
-    if known is None or uptime() >= known[0]:
-        _resolved_names[host] = uptime() + DNS_REFRESH_SECONDS, known[1] if known else ""
+    refresh_at, address = known or (-inf, "")
+    if uptime() >= refresh_at:
+        _resolved_names[host] = uptime() + DNS_REFRESH_SECONDS, address  # so that later callers start no thread
         thread = threading.Thread(target=_resolve, args=(host,), name=f"address of {host}", daemon=True)
         thread.start()
-        thread.join(0.0 if known else DNS_WAIT_SECONDS)
-    return _resolved_names[host][1]
+        wait = 0.0 if known else DNS_WAIT_SECONDS
+        thread.join(wait)
+    _, address = _resolved_names[host]
+    return address
 
 
 def _resolve(host: str) -> None:
     with contextlib.suppress(OSError, UnicodeError):
-        endpoint = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0][4]
+        *_, endpoint = socket.getaddrinfo(host, _ANY_PORT, type=socket.SOCK_DGRAM)[0]
         _resolved_names[host] = uptime() + DNS_REFRESH_SECONDS, str(endpoint[0])
 
 
 def source_address_for(host: str) -> str:
     """Return the local address that routes to `host`, or an empty string if there is no route. Sends nothing."""
     with contextlib.suppress(OSError, UnicodeError):
-        family, socket_type, _, _, endpoint = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
+        family, socket_type, _, _, endpoint = socket.getaddrinfo(host, _ANY_PORT, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, socket_type) as probe:
             probe.connect(endpoint)  # connecting a UDP socket sends nothing
             return str(probe.getsockname()[0])
@@ -213,7 +228,9 @@ def source_address_for(host: str) -> str:
 
 def sort_by_reachability(hosts: Sequence[str]) -> list[str]:
     """Return a remote host's advertised addresses in dial order."""
-    return dial_order(hosts, "", local_interfaces(), with_specific_route(hosts)) if len(hosts) > 1 else list(hosts)
+    if len(hosts) <= 1:
+        return list(hosts)
+    return dial_order(hosts, "", local_interfaces(), with_specific_route(hosts))
 
 
 def with_specific_route(hosts: Sequence[str]) -> list[str]:
@@ -227,8 +244,10 @@ def with_specific_route(hosts: Sequence[str]) -> list[str]:
 
 def store_hosts(url: str) -> list[str]:
     """Return the hosts in a store URL. Files and Unix sockets have none."""
-    endpoint = re.match(r"[\w+]+:(?://)?(?:[^/?]*@)?([^/?]+)", url)
-    found = re.findall(r"(?:\[([^\]]+)\]|([^\s,;\[\]:]+))(?::\d+)?", endpoint[1]) if endpoint else []
+    endpoint = re.match(r"[\w+]+:(?://)?(?:[^/?]*@)?([^/?]+)", url)  # SCHEME://[CREDENTIALS@]ENDPOINTS
+    if not endpoint:
+        return []
+    found = re.findall(r"(?:\[([^\]]+)\]|([^\s,;\[\]:]+))(?::\d+)?", endpoint[1])  # [IPV6] or NAME, and any :PORT
     return [ipv6 or name for ipv6, name in found]
 
 
@@ -244,7 +263,7 @@ def externally_usable(local: Sequence[Interface]) -> list[Interface]:
 
 def one_per_network(known: Sequence[Interface], routed: Sequence[str] = ()) -> list[str]:
     """Return one address per network, since any one will do. Addresses in `routed` come first, in that order."""
-    rank = {source_ip: number for number, source_ip in reversed(list(enumerate(routed)))}
+    rank = {source_ip: routed.index(source_ip) for source_ip in routed}
     found = dict[object, str]()
     for address in sorted(known, key=lambda address: rank.get(str(address.ip), len(routed))):
         found.setdefault(address.network, str(address.ip))
@@ -266,13 +285,16 @@ def dial_order(hosts: Sequence[str], source: str, local: Sequence[Interface], ro
     ours = {str(address.ip) for address in local}
     if bare in hosts:  # known to be reachable, whereas a matching prefix may be a coincidence
         return [source]
-    if bare and bare not in ours and is_ip_address(hosts[0]) and ip_address(hosts[0]).is_loopback:
+    is_from_another_host = bool(bare) and bare not in ours
+    if is_from_another_host and is_ip_address(hosts[0]) and ip_address(hosts[0]).is_loopback:
         return []
     # Bridges and virtual routers give many hosts the same address, so use one that we also have only as a last resort.
     theirs = [host for host in hosts if host not in ours] or hosts
-    return sorted(
-        theirs, key=lambda host: host not in routed and not any(_is_in_network(host, address) for address in local)
-    )
+
+    def needs_default_route(host: str) -> bool:
+        return host not in routed and not any(_is_in_network(host, address) for address in local)
+
+    return sorted(theirs, key=needs_default_route)
 
 
 def is_loopback(host: str) -> bool:

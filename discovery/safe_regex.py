@@ -25,14 +25,20 @@ MAX_PATTERN = 1000
 FLAGS = re.ASCII | re.IGNORECASE | re.LOCALE | re.MULTILINE | re.DOTALL | re.UNICODE | re.VERBOSE
 """Accepted flags. The others do not affect matching, and DEBUG prints to stdout."""
 
-FAST_SEARCH_SECONDS, MAX_GIL_SECONDS = 50e-6, 0.005
-"""Timeout of the first attempt: for short input, and at most."""
+FAST_SEARCH_SECONDS = 50e-6
+"""Timeout of the first attempt, for short input."""
+
+MAX_GIL_SECONDS = 0.005
+"""Maximum timeout of the first attempt."""
 
 BUDGET_SECONDS = 0.1
 """Maximum CPU budget shared by all of a pattern's second attempts."""
 
-SECONDS_PER_SEARCH, SECONDS_PER_CHARACTER = 10e-6, 10e-9
-"""Budget added for each search, and for each character searched."""
+SECONDS_PER_SEARCH = 10e-6
+"""Budget added for each search."""
+
+SECONDS_PER_CHARACTER = 10e-9
+"""Budget added for each character searched."""
 
 # Unlike `re`, `regex` treats [:alpha:] and braces without a repeat count (fuzzy matching) as syntax.
 _COMPATIBLE_SYNTAX = re.compile(r"(?:\\.|\{\d*,?\d*\}|\[(?!:\^?\w+:\])|[^\\{\[])*+", re.DOTALL)
@@ -76,11 +82,9 @@ class ForeignPattern:
             self._compiled = _compile(self.pattern, self.flags)
         length_allowance = SECONDS_PER_CHARACTER * len(value)
         self._budget = min(BUDGET_SECONDS, self._budget + SECONDS_PER_SEARCH + length_allowance)
+        timeout = min(FAST_SEARCH_SECONDS + length_allowance, MAX_GIL_SECONDS)
         try:
-            return (
-                self._compiled.search(value, timeout=min(FAST_SEARCH_SECONDS + length_allowance, MAX_GIL_SECONDS))
-                is not None
-            )
+            return self._compiled.search(value, timeout=timeout) is not None
         except TimeoutError:
             return self._search_slowly(value)
 
@@ -111,11 +115,12 @@ class ForeignPattern:
 def _compile(pattern: str | bytes, flags: int) -> Any:
     import regex  # lazy: few processes receive patterns
 
-    if not _COMPATIBLE_SYNTAX.fullmatch(pattern if isinstance(pattern, str) else pattern.decode("latin-1")):
+    text = pattern if isinstance(pattern, str) else pattern.decode("latin-1")
+    if not _COMPATIBLE_SYNTAX.fullmatch(text):
         raise BadTemplate(f"Ambiguous pattern {pattern!r:.100}. Escape literal braces and brackets with a backslash")
     # By name, because `re` and `regex` have different numbers for some flags.
-    regex_flags = [getattr(regex, name) for name, flag in re.RegexFlag.__members__.items() if flags & FLAGS & flag]
     combined = regex.VERSION0
-    for flag in regex_flags:
-        combined |= flag
+    for name, flag in re.RegexFlag.__members__.items():
+        if flags & FLAGS & flag:
+            combined |= getattr(regex, name)
     return regex.compile(pattern, combined, cache_pattern=False)

@@ -12,6 +12,7 @@ from typing import Any
 from election.clock import uptime
 from election.runtime.forks import call_after_fork
 
+_MAX_SOCKET_TIMEOUT_SECONDS = 3600.0  # a socket rejects an infinite timeout
 _active_queues: list["SignalQueue"] = []
 """The queues that currently handle signals, outermost first."""
 _forking = threading.local()
@@ -60,7 +61,7 @@ class SignalQueue:
             remaining = deadline - uptime()
             if remaining <= 0:
                 raise queue.Empty
-            self._reader.settimeout(min(remaining, 3600.0))
+            self._reader.settimeout(min(remaining, _MAX_SOCKET_TIMEOUT_SECONDS))
             with contextlib.suppress(TimeoutError):
                 self._reader.recv(4096)
 
@@ -68,6 +69,7 @@ class SignalQueue:
         # Don't test `threading.current_thread()`: under eventlet it is never the main thread.
         with contextlib.suppress(ValueError):  # not the main thread
             self._previous_wakeup_fd = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
+            # `getsignal` returns None for a handler that was not installed from Python, which cannot be restored.
             self._previous_handlers = {n: signal.getsignal(n) or signal.SIG_DFL for n in self._signals}
             _active_queues.append(self)
             for number in self._previous_handlers:
@@ -99,12 +101,15 @@ def _restore_after_fork() -> None:
 
 def _block_signals() -> None:
     """Keep signals pending in a new child until its handlers are restored. A pool may terminate it immediately."""
-    if handled := {number for active in _active_queues for number in active._signals}:
-        _forking.blocked = handled - signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+    handled = {number for active in _active_queues for number in active._signals}
+    if handled:
+        already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+        _forking.blocked = handled - already_blocked
 
 
 def _unblock_signals() -> None:
-    if blocked := vars(_forking).pop("blocked", None):
+    blocked = vars(_forking).pop("blocked", None)
+    if blocked:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
 
 

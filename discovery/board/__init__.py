@@ -57,6 +57,7 @@ FAILURES_BEFORE_WARNING = 3
 """Consecutive store failures before a warning is logged. They take a few tenths of a second."""
 EXIT_TIMEOUT_SECONDS = 1.0
 """How long interpreter exit waits for this process's announcements to be deleted."""
+_EAGER_FIRST_RETRY_SECONDS = 0.02
 
 
 _Callback: TypeAlias = Callable[[str, Properties | None], object]
@@ -95,10 +96,14 @@ def join(voice: BoardParticipant, period: float) -> Board:
     """Add a participant to this process's board for its store and heartbeat `period`, and return the board."""
     address = address_of(voice.store)
     shared = address and not address.startswith("memory:")  # each in-memory register is a separate store
-    key = os.getpid(), address if shared else id(voice.store), period
-    while not (board := _boards.get(key) or _boards.setdefault(key, Board(key, period))).add(voice):
-        pass  # that board has just closed
-    return board
+    store_id = address if shared else id(voice.store)
+    key = (os.getpid(), store_id, period)
+    while True:
+        board = _boards.get(key)
+        if board is None:
+            board = _boards.setdefault(key, Board(key, period))  # another thread may be creating one too
+        if board.add(voice):  # fails if that board has just closed
+            return board
 
 
 class Board:
@@ -151,7 +156,8 @@ class Board:
         with self._lock:
             if voice in self._participants:
                 self._participants = tuple(other for other in self._participants if other is not voice)
-                self._stores_to_close += [voice.store] if voice.closes else []
+                if voice.closes:
+                    self._stores_to_close.append(voice.store)
             if not self._participants and not self._ended.is_set():
                 _boards.pop(self._key, None)  # the next participant gets a new board
                 _closing[self._thread] = os.getpid()
@@ -184,13 +190,15 @@ class Board:
 
     def check(self, voice: BoardParticipant, says: Notices) -> None:
         """Raise `BadAnnouncement` if these announcements do not fit on this process's sheet beside the others."""
-        Sheet(0, self._period, {**self._notices, **_with_kind_prefix(voice.kind, says)}).encode()
+        notices = {**self._notices, **_with_kind_prefix(voice.kind, says)}
+        Sheet(0, self._period, notices).encode()
 
     def _run(self) -> None:
         while not self._ended.is_set():
             self._wake.wait(self._seconds_until_poll())
             self._wake.clear()
-            first = 0.02 if self._is_eager() else self._period  # on a busy store, leases come first
+            # Unless a participant is in a hurry, back off slowly: on a busy store, leases come first.
+            first = _EAGER_FIRST_RETRY_SECONDS if self._is_eager() else self._period
             retry_forever(self._ended, first=first, longest=self._period, failed=self._on_failure)(self._poll)
         if self._hints:
             self._hints.close()
@@ -205,8 +213,11 @@ class Board:
 
     def _seconds_until_poll(self) -> float:
         """Return the seconds until the next poll."""
-        polls = self._is_eager() and not (self._hints and self._hints.live)
-        return max(0.0, min(self._reader.pace / (POLLS_PER_HEARTBEAT if polls else 1), self._due - uptime()))
+        interval = self._reader.pace
+        has_notifications = self._hints and self._hints.live
+        if self._is_eager() and not has_notifications:
+            interval /= POLLS_PER_HEARTBEAT
+        return max(0.0, min(interval, self._due - uptime()))
 
     def _is_eager(self) -> bool:
         return any(participant.haste for participant in self._participants)
@@ -218,7 +229,8 @@ class Board:
         return notices
 
     def _on_failure(self, error: BaseException, attempt: int) -> None:
-        self.trouble, self._last_failure = str(error) or type(error).__name__, uptime()
+        self.trouble = str(error) or type(error).__name__
+        self._last_failure = uptime()
         is_logged_elsewhere = all(participant.logs_outages for participant in self._participants)
         # Ask the participants: `_notices` is empty until a poll has reached the store. A reader gets an error instead.
         is_announcing = any(participant.says() for participant in self._participants)
@@ -239,15 +251,9 @@ class Board:
         subscribers = {(participant.kind, participant.heard) for participant in self._participants}
         self._delivered = {subscriber: self._delivered.get(subscriber, {}) for subscriber in subscribers}
         for (kind, callback), before in self._delivered.items():
-            prefix_length = len(kind) + 1
-            current = {
-                name[prefix_length:]: notices[name]
-                for notices in known
-                for name in notices
-                if name.startswith(f"{kind} ")
-            }
+            current = _of_kind(kind, known)
             self._delivered[kind, callback] = current
-            gone = dict.fromkeys(before.keys() - current.keys())
+            gone = dict.fromkeys(before.keys() - current.keys())  # the callback gets None for these
             for name, properties in {**gone, **current}.items():
                 if before.get(name) != properties:
                     try:
@@ -277,27 +283,38 @@ class Board:
         writer = self._writer
         reader = self._reader
         store = self._register()
-        waiting = len(self._waiting)
+        waiting = len(self._waiting)  # a later `settle` needs the next poll
         due = uptime() >= self._due
-        if (eager := self._is_eager()) and self._hints is None:
+        eager = self._is_eager()
+        if eager and self._hints is None:
             self._hints = store.watch(ROSTER, self._wake.set)
+
+        # 1. Read the versions of all keys of interest at once, and the sheets only if necessary.
         watched = reader.watched() if due else {}
         names = [ROSTER, sheet_key(writer.id), *map(pulse_key, watched)]
-        version, written, *pulses = store.versions(names)
+        roster_version, sheet_version, *pulses = store.versions(names)
         everything = eager or waiting > 0
-        if changed := version is None or version != reader.version or everything > reader.complete:
+        lacks_sheets = everything and not reader.complete
+        must_read = roster_version is None or roster_version != reader.version or lacks_sheets
+        if must_read:
             reader.read(store, everything=everything)
+
+        # 2. Write our own keys.
         self._notices = notices = self._current_notices()
         if notices:
-            writer.write(store, notices, written, reader.roster, due=due)
+            writer.write(store, notices, sheet_version, reader.roster, due=due)
         else:
             writer.remove(store)
+
+        # 3. Once per heartbeat, look for dead processes.
         if due:
             self._due = uptime() + reader.pace
             dead = reader.find_dead(watched, pulses, self._last_failure)
             if dead and notices:  # a read-only process never writes
                 reader.remove(store, dead)
-        if changed or due or waiting:
+
+        # 4. Tell the participants, and the callers of `settle`.
+        if must_read or due or waiting:
             self._deliver()
         if self._warned:
             log.info("the store is reachable again")
@@ -324,3 +341,14 @@ def _wait_for_closing_boards() -> None:
 def _with_kind_prefix(kind: str, notices: Notices) -> dict[str, Properties]:
     """Prefix each name with its kind, because one sheet holds announcements of all kinds."""
     return {f"{kind} {name}": properties for name, properties in notices.items()}
+
+
+def _of_kind(kind: str, sheets: list[Notices]) -> dict[str, Properties]:
+    """Return the announcements of one kind, without the prefix that `_with_kind_prefix` has added."""
+    prefix = f"{kind} "
+    found = {}
+    for notices in sheets:
+        for name, properties in notices.items():
+            if name.startswith(prefix):
+                found[name.removeprefix(prefix)] = properties
+    return found

@@ -54,7 +54,7 @@ class Sheet(NamedTuple):
     def encode(self) -> bytes:
         """Serialize and compress the sheet. Raise `BadAnnouncement` if it is too large."""
         text = json.dumps(self, separators=(",", ":")).encode()
-        data = zlib.compress(text, 1)
+        data = zlib.compress(text, zlib.Z_BEST_SPEED)
         if len(data) > MAX_CELL_BYTES or len(text) > MAX_DECOMPRESSED_BYTES:
             raise BadAnnouncement(
                 f"{len(self.notices)} announcements need {len(data)} bytes, but a store holds {MAX_CELL_BYTES} per "
@@ -98,11 +98,13 @@ def read_sheet(data: bytes) -> Sheet | None:
         sheet = Sheet(int(revision), float(period), notices)
     except (zlib.error, ValueError, TypeError, OverflowError, RecursionError):
         return None
-    entries = list(notices.values()) if isinstance(notices, dict) else [None]
-    all_strings = all(
-        isinstance(pairs, dict) and all(isinstance(text, str) for text in pairs.values()) for pairs in entries
-    )
-    return sheet if all_strings and 0 < sheet.period <= MAX_HEARTBEAT_SECONDS else None
+    has_valid_notices = isinstance(notices, dict) and all(map(_is_properties, notices.values()))
+    has_valid_period = 0 < sheet.period <= MAX_HEARTBEAT_SECONDS
+    return sheet if has_valid_notices and has_valid_period else None
+
+
+def _is_properties(value: object) -> bool:
+    return isinstance(value, dict) and all(isinstance(text, str) for text in value.values())
 
 
 def pace(period: float, processes: int) -> float:
@@ -110,7 +112,8 @@ def pace(period: float, processes: int) -> float:
 
     Like a beacon's, it grows with the number of processes, which limits the load on the store.
     """
-    return max(period, min(MAX_HEARTBEAT_SECONDS, period * math.sqrt(processes / LARGE_NETWORK_ANNOUNCEMENTS)))
+    scaled = period * math.sqrt(processes / LARGE_NETWORK_ANNOUNCEMENTS)
+    return max(period, min(MAX_HEARTBEAT_SECONDS, scaled))
 
 
 def lifetime(period: float, processes: int) -> float:

@@ -96,8 +96,9 @@ class BoardReader:
 
     def watched(self) -> dict[str, RemoteProcess]:
         """Return the processes whose pulses to check now: the neighbours, and any that may be dead."""
-        ring = {key: self.known[key] for key in self._ring_order(self.known)}
-        neighbours = dict([*ring.items()][:MONITORED_NEIGHBOURS])
+        order = self._ring_order(self.known)
+        ring = {key: self.known[key] for key in order}
+        neighbours = {key: ring[key] for key in order[:MONITORED_NEIGHBOURS]}
         stale_before = uptime() - 2 * self.pace
         if any(process.watched and process.since < stale_before for process in neighbours.values()):
             return ring  # a whole host may be down
@@ -156,15 +157,19 @@ class BoardReader:
 
     def _ring_order(self, keys: Iterable[str]) -> list[str]:
         """Return the other processes' IDs in ring order, starting after ours."""
-        return sorted(set(keys) - {self._writer.id}, key=lambda key: (key < self._writer.id, key))
+        ours = self._writer.id
+        ordered = sorted(set(keys))
+        return [key for key in ordered if key > ours] + [key for key in ordered if key < ours]
 
     def _record(self, key: str, cell: Cell | None, pulse: Cell | None) -> None:
         """Record the sheet of a new or changed process."""
         sheet = read_sheet(cell.data) if cell else None
         if key not in self.known:
-            sheet = sheet or Sheet(-1, self._period, {})  # lost; a live process will rewrite it
-            alive = is_recent(pulse.data if pulse else b"", time.time(), self.lifetime(sheet.period))
-            self.known[key] = RemoteProcess("", sheet, pulse and pulse.version, uptime(), alive)
+            if sheet is None:  # lost; a live process will rewrite it
+                sheet = Sheet(revision=-1, period=self._period, notices={})
+            alive = pulse is not None and is_recent(pulse.data, time.time(), self.lifetime(sheet.period))
+            pulse_version = pulse.version if pulse else None
+            self.known[key] = RemoteProcess(epoch="", sheet=sheet, pulse=pulse_version, since=uptime(), alive=alive)
         elif sheet:
             process = self.known[key]
             process.sheet = sheet

@@ -52,7 +52,7 @@ class BoardWriter:
             due: whether a heartbeat is due.
         """
         self.may_have_keys = True
-        if self.id not in roster.revisions and store.remove([]) is not None:  # None: keys expire in this store
+        if self.id not in roster.revisions and not _keys_expire(store):
             enroll(store, {self.id: 0})  # no sheet has revision 0, so readers fetch ours after the next roster write
         if due or self._pulse_version is None:
             pulse = f"{time.time():.3f} {secrets.token_hex(4)}"
@@ -78,9 +78,13 @@ def enroll(store: FullRegister, new: Mapping[str, int], gone: AbstractSet[str] =
     def attempt() -> bool:
         cell = store.read(ROSTER)
         epoch, before = read_roster(cell.data if cell else b"")
-        after = {**{key: before[key] for key in before.keys() - gone}, **new}
+        after = {key: before[key] for key in before.keys() - gone}
+        after.update(new)
+        if after == before:
+            return True
         roster = Roster(epoch or secrets.token_hex(8), after)
-        return after == before or store.swap(ROSTER, roster.encode(), cell and cell.version) is not None
+        version = cell.version if cell else None
+        return store.swap(ROSTER, roster.encode(), version) is not None
 
     retry = retrying(
         SystemClock(), first=0.01, longest=0.5, retry=retry_if_result(operator.not_), wake=threading.Event()
@@ -94,8 +98,10 @@ def remove(store: FullRegister, ids: AbstractSet[str]) -> None:
     try:
         for _ in range(DELETE_ATTEMPTS):
             # Versions are read now: remembered ones are stale after a lost response or a restart of the store.
-            found = [pair for pair in zip(names, store.versions(names), strict=True) if pair[1] is not None]
-            if store.remove(found) in (None, len(found)):
+            versions = zip(names, store.versions(names), strict=True)
+            found = [(name, version) for name, version in versions if version is not None]
+            deleted = store.remove(found)
+            if deleted is None or deleted == len(found):  # None: see `_keys_expire`
                 break
     except StoreUnavailable as error:
         if not error.permanent:
@@ -105,10 +111,17 @@ def remove(store: FullRegister, ids: AbstractSet[str]) -> None:
     enroll(store, {}, ids)  # even if they were not deleted, or the roster would fill up
 
 
+def _keys_expire(store: FullRegister) -> bool:
+    """Return whether a store leaves its keys to expire. Its `remove` then returns None instead of a count."""
+    return store.remove([]) is None
+
+
 def _put(store: FullRegister, name: str, data: bytes, version: Any) -> Any:
     """Write a key that only this process writes, and return its new version.
 
     `version` is stale if another process deleted the key or the last response was lost, so retry with the current one.
     """
     new = store.swap(name, data, version)
-    return store.swap(name, data, store.version(name)) if new is None else new
+    if new is None:
+        new = store.swap(name, data, store.version(name))
+    return new
