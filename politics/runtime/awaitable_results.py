@@ -2,7 +2,8 @@
 
 import importlib
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
 
 from election import LeaseTerm
 from politics.runtime import inside_run
@@ -30,7 +31,10 @@ def awaiting_result(call: Callable[[TermT], object], *, stays: bool = False) -> 
 
     def run(term: TermT) -> object:
         result = call(term)
-        if not inspect.isawaitable(result) or hasattr(result, "add_done_callback") or isinstance(result, LeaseTerm):
+        if not inspect.isawaitable(result):
+            return result
+        is_future = hasattr(result, "add_done_callback")
+        if is_future or isinstance(result, LeaseTerm):
             return result
         while True:
             result = _await(result, term, stays)
@@ -46,6 +50,8 @@ def _await(result: Awaitable[object], term: WorkTerm, stays: bool) -> object:
     async def adapt() -> object:
         return await result
 
+    coroutine: Coroutine[Any, Any, object] = result if inspect.iscoroutine(result) else adapt()
     if inside_run.is_run_process:
-        return run_in_own_loop(result if inspect.iscoroutine(result) else adapt(), term)
-    return as_blocking(lambda _term: result if inspect.iscoroutine(result) else adapt(), stays=stays)(term)
+        return run_in_own_loop(coroutine, term)
+    run = as_blocking(lambda _term: coroutine, stays=stays)
+    return run(term)

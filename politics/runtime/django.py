@@ -18,15 +18,19 @@ def close_stale_connections(*, shared: bool = False, last: bool = False) -> None
         shared: other code may be reading from the connections, so close only broken ones.
         last: the thread is about to exit, so close all of them.
     """
-    if not (db := sys.modules.get("django.db")):
+    db = sys.modules.get("django.db")
+    if not db:
         return
     try:
         for connection in db.connections.all(initialized_only=True):
             if connection.connection is None or connection.in_atomic_block:  # leave the caller's transaction open
                 continue
-            if last or (shared and not connection.is_usable()):
+            if last:
                 connection.close()
-            elif not shared:
+            elif shared:
+                if not connection.is_usable():
+                    connection.close()
+            else:
                 connection.queries_log.clear()
                 connection.close_if_unusable_or_obsolete()
                 connection.health_check_enabled = True  # detects a connection that broke while idle

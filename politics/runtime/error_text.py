@@ -53,26 +53,42 @@ def causes_of(error: BaseException) -> Iterator[BaseException]:
     pending: list[BaseException | None] = [error]
     seen = set[int]()
     while pending:
-        if (cause := pending.pop()) is not None and id(cause) not in seen:
-            seen.add(id(cause))
-            yield cause
-            pending += [cause.__context__, cause.__cause__]
-            pending += reversed(cause.exceptions) if isinstance(cause, BaseExceptionGroup) else ()
+        cause = pending.pop()
+        if cause is None or id(cause) in seen:
+            continue
+        seen.add(id(cause))
+        yield cause
+        pending += [cause.__context__, cause.__cause__]
+        if isinstance(cause, BaseExceptionGroup):
+            pending += reversed(cause.exceptions)
 
 
 def summarize(error: BaseException) -> str:
     """Return one line, without passwords, that names an error and its root cause."""
-    error = root = _first_member(error)
+    error = _first_member(error)
+    root = error
     for _ in range(MAX_CAUSES):
-        # An error that is raised while handling another is a separate fault, unless it has nothing to say itself.
-        is_silent = isinstance(root, SystemExit) or not message_of(root)
-        implied = root.__context__ if is_silent and not root.__suppress_context__ else None
-        if (cause := implied if root.__cause__ is None else root.__cause__) is None:
+        cause = _direct_cause(root)
+        if cause is None:
             break
         root = _first_member(cause)
     line = _headline(error)
     root_line = _headline(root)
-    return line if (root_line.partition(": ")[2] or root_line) in line else f"{line} (caused by {root_line})"
+    _, _, root_message = root_line.partition(": ")
+    mentions_root = (root_message or root_line) in line
+    if mentions_root:
+        return line
+    return f"{line} (caused by {root_line})"
+
+
+def _direct_cause(error: BaseException) -> BaseException | None:
+    if error.__cause__ is not None:
+        return error.__cause__
+    # An error that is raised while handling another is a separate fault, unless it has nothing to say itself.
+    is_silent = isinstance(error, SystemExit) or not message_of(error)
+    if is_silent and not error.__suppress_context__:
+        return error.__context__
+    return None
 
 
 def _first_member(error: BaseException) -> BaseException:
@@ -84,19 +100,30 @@ def _first_member(error: BaseException) -> BaseException:
 def _headline(error: BaseException) -> str:
     """Return the error's class and the line of its message that says what went wrong."""
     lines = [line.strip() for line in message_of(error).splitlines() if line.strip(' \t"')]
-    if lines and lines[0].startswith("Traceback (most recent call last)"):  # from another process
-        lines = lines[-1:]
-    message = " ".join(lines[:2] if lines and lines[0].endswith(":") else lines[:1])
+    if not lines:
+        message = ""
+    elif lines[0].startswith("Traceback (most recent call last)"):  # from another process
+        message = lines[-1]
+    elif lines[0].endswith(":"):  # it only introduces the next line
+        message = " ".join(lines[:2])
+    else:
+        message = lines[0]
     return f"{type(error).__name__}: {mask_passwords(message)}".removesuffix(": ")
 
 
 def mask_passwords(text: str) -> str:
     """Replace the passwords in a message with `***`: in URLs, connection strings and command lines."""
     if len(text) > MAX_MESSAGE_CHARS:
-        text = f"{text[: MAX_MESSAGE_CHARS // 2]}…{text[-MAX_MESSAGE_CHARS // 2 :]}"
+        half = MAX_MESSAGE_CHARS // 2
+        text = f"{text[:half]}…{text[-half:]}"
     for pattern in _SECRETS:
-        text = pattern.sub(lambda match: match.string[match.start() : match.start("secret")] + "***", text)
+        text = pattern.sub(_mask_secret, text)
     return re.sub(r"\S+", lambda match: _mask_userinfo(match[0]), text)
+
+
+def _mask_secret(match: re.Match[str]) -> str:
+    before_secret = match.string[match.start() : match.start("secret")]
+    return f"{before_secret}***"
 
 
 def _mask_userinfo(word: str) -> str:

@@ -86,7 +86,8 @@ def advising_on_keywords(method: Callable[P, T]) -> Callable[P, T]:
 
     @functools.wraps(method)
     def advising(*arguments: P.args, **keywords: P.kwargs) -> T:
-        if advice := advise_on_keywords(keywords, known):
+        advice = advise_on_keywords(keywords, known)
+        if advice:
             unknown = ", ".join(name for name in keywords if name not in known)
             raise TypeError(f"{method.__qualname__}() does not take {unknown}. {advice}")
         return method(*arguments, **keywords)

@@ -30,7 +30,8 @@ def warn_of_shadowed_settings(cls: type, base: type, names: Iterable[str]) -> No
     for name in names:
         owners = [owner for owner in cls.__mro__ if name in vars(owner)]
         if owners and owners[0] in base.__mro__:
-            for mixin in (owner for owner in owners if owner not in base.__mro__):
+            mixins = [owner for owner in owners if owner not in base.__mro__]
+            for mixin in mixins:
                 advice = f"list {mixin.__name__} before {base.__name__} in the bases of {cls.__name__}"
                 log_warning(f"{mixin.__name__}.{name} is ignored: {advice}")
 
@@ -39,7 +40,8 @@ def warn_of_class_settings(worker: object, arguments: Mapping[str, object]) -> N
     """Warn about class attributes that differ from the constructor `arguments`, on a worker that reads only those."""
     for name, value in arguments.items():
         found = inspect.getattr_static(type(worker), name, value)
-        if not hasattr(found, "__get__") and _fingerprint(found) != _fingerprint(value):
+        is_data = not hasattr(found, "__get__")  # not a method or a property
+        if is_data and _fingerprint(found) != _fingerprint(value):
             warn_ignored(worker, name, f"pass {name}= to the constructor")
 
 
@@ -51,4 +53,6 @@ def snapshot(worker: object, names: Iterable[str]) -> dict[str, object]:
 def _fingerprint(value: object) -> object:
     if isinstance(value, list | tuple) and all(isinstance(item, str) for item in value):
         return tuple(value)
-    return value if isinstance(value, str | int | float | timedelta | None) else id(value)
+    if isinstance(value, str | int | float | timedelta | None):
+        return value
+    return id(value)

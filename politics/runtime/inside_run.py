@@ -26,7 +26,10 @@ lease: _Lease | None = None
 
 def leads(group: str) -> bool:
     """Return whether this process is running a job of that worker or scheduler, under a valid lease."""
-    return lease is not None and f"{lease.name}/".startswith(f"{group}/") and lease.valid
+    if lease is None:
+        return False
+    is_in_group = lease.name == group or lease.name.startswith(f"{group}/")  # a scheduler's leases are `GROUP/JOB`
+    return is_in_group and lease.valid
 
 
 def reject(method: str, fix: str) -> None:

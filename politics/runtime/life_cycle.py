@@ -58,6 +58,8 @@ EXIT_TIMED_OUT = 124
 """The exit status when a job did not return in time. `timeout` and `politics lock` use the same one."""
 MAX_UNWIND_SECONDS = 10.0
 """With `finish_on_stop`, the longest wait for a job that used up its grace period and was then interrupted."""
+_EARLY_EXIT_SECONDS = 1.0
+"""A script that exits this soon after `start()` gets a warning."""
 
 
 class EventLoop(Protocol):
@@ -131,6 +133,7 @@ class LifeCycle:
         self.setup: WorkerSetup | None = None
         """What its worker was started with, if that is a `Daemon`."""
         self._suspended_when_refused = list[tuple[Callable[[], object], Callable[[], object]]]()
+        """The `suspend` and `resume` functions of each activity: see `_suspend_when_refused`."""
         self.loop: EventLoop | None = None
         """The shared event loop, if this life cycle has async jobs."""
         self._early_exit_deadline = -math.inf
@@ -140,7 +143,7 @@ class LifeCycle:
         self._finish_callbacks = list[Callable[[], object]]()
         self._stop = threading.Event()
         self._wake = threading.Event()
-        self._drained = threading.Event()
+        self._drained = threading.Event()  # set once the life cycle no longer waits for any job
         self._threads = set[threading.Thread]()
         self._supervisor = JobSupervisor(
             group,
@@ -177,7 +180,7 @@ class LifeCycle:
             for life_cycle in started_life_cycles():
                 life_cycle._early_exit_deadline = -math.inf
         elif is_called_by_script():
-            self._early_exit_deadline = self._clock.now() + 1
+            self._early_exit_deadline = self._clock.now() + _EARLY_EXIT_SECONDS
         try:
             self.thread.start()
         except RuntimeError as exc:
@@ -212,7 +215,8 @@ class LifeCycle:
     def is_inside(self) -> bool:
         """Return whether the caller is on one of the life cycle's threads, i.e. in a job or a hook."""
         current = threading.current_thread()
-        return current in (self.thread, self.loop and self.loop.thread) or current in self._threads
+        is_on_event_loop = self.loop is not None and current is self.loop.thread
+        return current is self.thread or is_on_event_loop or current in self._threads
 
     def shut_down(self, reason: str, grace: float | None = None) -> float:
         """Start a graceful shutdown, and return the most seconds to wait for it.
@@ -221,7 +225,7 @@ class LifeCycle:
         """
         if grace is None:
             grace = self.grace
-        drains = self.finish_on_stop and not self._stop.is_set()
+        lets_jobs_finish = self.finish_on_stop and not self._stop.is_set()
         self._supervisor.start_no_more_jobs(reason)  # before reading `busy`, so that no job slips in between
         self._wake.set()
 
@@ -229,7 +233,7 @@ class LifeCycle:
             if not self._clock.wait(self._drained, grace):
                 self.ask_to_stop(reason)
 
-        if drains and self._supervisor.busy:
+        if lets_jobs_finish and self._supervisor.busy:
             with contextlib.suppress(RuntimeError):  # Python 3.12 cannot start threads in exit handlers
                 self._add_thread(interrupt_after_grace, f"politics-{self.group}-grace")
                 log.info("%s: waiting up to %s for the job to finish", self.group, format_duration(grace))
@@ -244,15 +248,16 @@ class LifeCycle:
 
     def give_up(self) -> bool:
         """End a shutdown by killing or abandoning the jobs that are still running. Return False if none runs on."""
-        if self._supervisor.kill_isolated() and not (self._has_running_work() or self.is_inside()):
+        has_killed_jobs = self._supervisor.kill_isolated()
+        if has_killed_jobs and not self._has_running_work() and not self.is_inside():
             join_thread(self.thread, MAX_UNWIND_SECONDS)  # it still has to write the history
         return self._supervisor.abandon_all()
 
     def warn_at_exit(self) -> None:
         """Warn if the script seems to have ended with `start()`, in which case the job never runs."""
-        crashed = hasattr(sys, "last_value")
+        crashed = hasattr(sys, "last_value")  # Python sets it when it prints an unhandled exception
         is_early = self._clock.now() < self._early_exit_deadline
-        if self.alive and is_early and not (crashed or self.refused):
+        if self.alive and is_early and not crashed and not self.refused:
             log.warning("%s: the script exited right after start(); call process() or run() instead", self.group)
 
     def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
@@ -278,7 +283,10 @@ class LifeCycle:
         """Count a server that begins or ceases to refuse this life cycle."""
         refused_before = self.refused
         self.was_refused = True
-        self._refusing_servers += 1 if begins else -1
+        if begins:
+            self._refusing_servers += 1
+        else:
+            self._refusing_servers -= 1
         if self.refused == refused_before:
             return
         for suspend, resume in self._suspended_when_refused:
@@ -371,8 +379,11 @@ class LifeCycle:
 
 
 _started: weakref.WeakKeyDictionary[LifeCycle, None] = weakref.WeakKeyDictionary()
+"""An ordered set: see `started_life_cycles`."""
 _given_up = weakref.WeakSet[LifeCycle]()
+"""The life cycles that have been stopped and waited for. Their jobs may still be running at exit."""
 _printed = weakref.WeakSet[LifeCycle]()
+"""The life cycles that `print_if_no_logging` has seen."""
 _thread_state = threading.local()
 
 
@@ -392,13 +403,13 @@ def _guard(life_cycle: LifeCycle, target: Callable[[], object]) -> None:
 
 def print_if_no_logging(life_cycle: LifeCycle, text: str) -> None:
     """Print a foreground life cycle's first status line to stderr, so that a script without logging is not silent."""
-    first = life_cycle not in _printed
+    if life_cycle in _printed:
+        return
     _printed.add(life_cycle)
-    if first and life_cycle.foreground and not log.hasHandlers() and sys.stderr:
+    if life_cycle.foreground and not log.hasHandlers() and sys.stderr:
+        line = f"{life_cycle.group}: {text}. For more, call logging.basicConfig(level=logging.INFO)"
         with contextlib.suppress(OSError, ValueError):  # stderr is closed, or a broken pipe
-            print(
-                f"{life_cycle.group}: {text}. For more, call logging.basicConfig(level=logging.INFO)", file=sys.stderr
-            )
+            print(line, file=sys.stderr)
 
 
 def started_life_cycles() -> list[LifeCycle]:
@@ -439,8 +450,9 @@ def end_children_at_exit(life_cycles: Iterable[LifeCycle], more_children: Callab
 
     def list_children() -> set[int]:
         pids = set[int]()
-        for life_cycle in filter(is_unfinished, unfinished):
-            pids |= job_children(life_cycle) | more_children()
+        for life_cycle in unfinished:
+            if is_unfinished(life_cycle):  # this runs at exit, and the job may have returned by then
+                pids |= job_children(life_cycle) | more_children()
         return pids
 
     if unfinished:
@@ -464,7 +476,8 @@ def _stop_and_wait(life_cycles: Iterable[LifeCycle], reason: str, grace: float |
 def _give_up_all(life_cycles: Iterable[LifeCycle]) -> bool:
     timed_out = False
     for life_cycle in life_cycles:
-        timed_out |= life_cycle.alive and life_cycle.give_up()
+        if life_cycle.alive and life_cycle.give_up():
+            timed_out = True
         _started.pop(life_cycle, None)  # so that the exit handler does not wait for it again
         _given_up.add(life_cycle)
     return timed_out
@@ -472,9 +485,11 @@ def _give_up_all(life_cycles: Iterable[LifeCycle]) -> bool:
 
 def is_unfinished(life_cycle: LifeCycle) -> bool:
     """Return whether a job is still running, including one whose lease was released."""
-    return not life_cycle._forked() and (
-        life_cycle._supervisor.running or (life_cycle.alive and life_cycle._has_running_work())
-    )
+    if life_cycle._forked():
+        return False
+    if life_cycle._supervisor.running:
+        return True
+    return life_cycle.alive and life_cycle._has_running_work()
 
 
 def job_children(life_cycle: LifeCycle) -> set[int]:
@@ -482,10 +497,8 @@ def job_children(life_cycle: LifeCycle) -> set[int]:
     threads = [life_cycle.thread, *tuple(life_cycle._threads)]
     if life_cycle.loop:
         threads.append(life_cycle.loop.thread)
-    return (
-        children_of_threads(thread.native_id for thread in threads if thread.is_alive())
-        | life_cycle._supervisor.child_pids()
-    )
+    native_ids = (thread.native_id for thread in threads if thread.is_alive())
+    return children_of_threads(native_ids) | life_cycle._supervisor.child_pids()
 
 
 @functools.cache

@@ -95,7 +95,8 @@ class PolledStore(Generic[W]):
             watch.before_poll()
         versions = self.register.versions([watch.name for watch in waiting])
         for watch, version in zip(waiting, versions, strict=True):
-            watch.changed |= version != watch.candidate.view.version
+            if version != watch.candidate.view.version:
+                watch.changed = True
         return bool(waiting)
 
     def resign(self, lease: LeaseTerm) -> None:
@@ -104,7 +105,8 @@ class PolledStore(Generic[W]):
         Otherwise, releasing hundreds of leases would wait for hundreds of timeouts.
         """
         with self._resign_lock:
-            if not lease.resign(silent=self._clock.now() < self._unreachable_until):
+            is_unreachable = self._clock.now() < self._unreachable_until
+            if not lease.resign(silent=is_unreachable):
                 self._unreachable_until = self._clock.now() + RESIGN_BACKOFF_SECONDS
 
 
@@ -148,13 +150,12 @@ class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
         by_server: dict[int, tuple[Register, list[W]]] = {}  # by `id`: a custom register may be unhashable
         for watch in watches:
             server = register.shard(watch.name)
-            by_server.setdefault(id(server), (server, []))[1].append(watch)
-        self._stores = [
-            PolledStore(
-                server, server_watches, clock, self._new_outage_tracker([watch.name for watch in server_watches])
-            )
-            for server, server_watches in by_server.values()
-        ]
+            _, server_watches = by_server.setdefault(id(server), (server, []))
+            server_watches.append(watch)
+        self._stores: list[PolledStore[W]] = []
+        for server, server_watches in by_server.values():
+            outage = self._new_outage_tracker([watch.name for watch in server_watches])
+            self._stores.append(PolledStore(server, server_watches, clock, outage))
         self._store_of = {watch.name: store for store in self._stores for watch in store.watches}
         self._watches = [watch for store in self._stores for watch in store.watches]
         self._watch_of = {watch.name: watch for watch in self._watches}
@@ -207,7 +208,8 @@ class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
         for store in self._stores:
             self._handle_refusals(store.outage)
         while not self._stop.is_set():
-            self._wait(min(map(self._visit, self._stores)))
+            pauses = [self._visit(store) for store in self._stores]
+            self._wait(min(pauses))
             self._wake.clear()
 
     def _wait(self, seconds: float) -> None:
@@ -227,7 +229,8 @@ class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
     def _reap_finished(self) -> int:
         """Process the jobs that have ended, and return how many are still running."""
         while self._ended:
-            self._ended.popleft()()
+            update_watch = self._ended.popleft()
+            update_watch()
         return len(self._supervisor.held)
 
     def _visit(self, store: PolledStore[W]) -> float:
@@ -235,7 +238,8 @@ class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
         try:
             now = self._clock.now()
             asked = False
-            if poll_due := now >= store.next_poll_at:
+            poll_due = now >= store.next_poll_at
+            if poll_due:
                 asked = store.poll_versions()
                 store.next_poll_at = now + self._poll_interval
             if poll_due or not store.outage.failures:

@@ -25,8 +25,10 @@ def worker_pids() -> set[int]:
     if executors is None:
         return pids
     try:
+        # No public API lists the executors. Each has a manager thread, which is a key of this weak dictionary.
         for reference in executors._threads_wakeups.keyrefs():  # iterating directly fails if one starts meanwhile
-            if manager_thread := reference():
+            manager_thread = reference()
+            if manager_thread:
                 pids.update(list(manager_thread.processes))
     except (AttributeError, TypeError):  # these names are private
         return pool_pids()
@@ -36,7 +38,8 @@ def worker_pids() -> set[int]:
 def shared_pids() -> set[int]:
     """Return the processes that other code than the job that started them may be using: those of pools and managers.
 
-    These are made with a context's own class. So is `get_context().Process(...)`, which therefore counts too.
+    They are instances of a context's class, such as `ForkProcess`, rather than of the plain `multiprocessing.Process`.
+    So is `get_context().Process(...)`, which therefore counts too.
     """
     return {child.pid for child in _children() if _is_made_by_context(child)} | worker_pids()
 

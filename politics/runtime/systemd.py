@@ -44,10 +44,15 @@ class ServiceManager:
     def __init__(self, address: str, watchdog: float, pid: int) -> None:
         if address and not _claim(address):
             address = ""
-        self._address = "\0" + address[1:] if address.startswith("@") else address
+        if address.startswith("@"):
+            address = "\0" + address[1:]
+        self._address = address
         self._error_level = logging.WARNING  # only for the first error
-        self.period = watchdog / 2 if address and watchdog > 0 and pid in (0, os.getpid(), os.getppid()) else math.inf
+        self.period = math.inf
         """Seconds between watchdog pings."""
+        is_watched = watchdog > 0 and pid in (0, os.getpid(), os.getppid())
+        if address and is_watched:
+            self.period = watchdog / 2
 
     def extend_stop_timeout(self, seconds: float) -> None:
         """Ask not to be killed while jobs take `seconds` to stop. systemd keeps `TimeoutStopSec=` if that is longer."""

@@ -65,7 +65,7 @@ def keeps_default(job: Callable[..., object], *arguments: str) -> bool:
 def lacks_instance(job: Callable[..., object]) -> bool:
     """Return whether the job is a method that would get its first argument as `self` or `cls`."""
     scope = name_of(job).rpartition(".")[0]
-    is_in_class = bool(scope) and not scope.endswith(">")  # as `<locals>` does
+    is_in_class = bool(scope) and not scope.endswith(">")  # the scope of a nested function ends with `<locals>`
     parameter = _parameter_at(job, 0)
     return is_in_class and parameter is not None and parameter.name in ("self", "cls")
 
@@ -76,7 +76,8 @@ def report_term_parameter(group: str, job: Callable[..., object], *arguments: st
         check_call(job, *arguments)
     except TypeError:  # the job takes no term
         return
-    parameter = _parameter_at(job, len(arguments) - 1)
+    term_position = len(arguments) - 1
+    parameter = _parameter_at(job, term_position)
     if parameter is None:
         return
     name = parameter.name
@@ -84,7 +85,7 @@ def report_term_parameter(group: str, job: Callable[..., object], *arguments: st
     if lacks_instance(job):
         text = f"is a method without an instance, so it gets the term as {name}. {BOUND_METHOD_ADVICE}"
     elif parameter.default is parameter.empty:
-        endangered = _endangered_default(job, len(arguments) - 1)
+        endangered = _endangered_default(job, term_position)
         if endangered is None:
             return
         text = (
@@ -94,7 +95,8 @@ def report_term_parameter(group: str, job: Callable[..., object], *arguments: st
     elif keeps_default(job, *arguments):
         level = logging.INFO
         text = f"keeps the default of {name}, and gets no term. If it needs the term, add a parameter term before it"
-    elif intended := _term_parameters(job):
+    elif _term_parameters(job):
+        intended = _term_parameters(job)
         is_decorated = any(hasattr(layer.function, "__wrapped__") for layer in layers_of(job))
         if name in intended or is_decorated:  # a decorator may supply the earlier arguments
             return

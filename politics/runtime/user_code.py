@@ -66,12 +66,19 @@ def exit_forked_children(group: str, label: str) -> Iterator[None]:
         if not forked():
             raise
         if isinstance(exc, SystemExit):
-            os._exit(exc.code if isinstance(exc.code, int) else int(exc.code is not None))
+            os._exit(_exit_status(exc))
         log.exception("%s: a child process forked by %s failed", group, label)
         os._exit(1)
     finally:
         if forked():
             os._exit(0)
+
+
+def _exit_status(error: SystemExit) -> int:
+    """Return the status that Python would exit with."""
+    if isinstance(error.code, int):
+        return error.code
+    return 0 if error.code is None else 1
 
 
 def run_work(work: Callable[[], T], group: str, label: str) -> T:
@@ -86,13 +93,15 @@ def run_work(work: Callable[[], T], group: str, label: str) -> T:
             with exit_forked_children(group, label):
                 result = work()
         except BaseException as exc:
-            if ended := main_thread_ended(exc):
+            ended = main_thread_ended(exc)
+            if ended:
                 raise ended from exc
             add_error_hint(exc)
             raise
         finally:
             enable_loggers()  # the job may have reconfigured logging
-    if problem := describe_unrun_result(result):
+    problem = describe_unrun_result(result)
+    if problem:
         raise WorkNeverRan(problem)
     return result
 

@@ -50,19 +50,26 @@ def check_misspellings(worker: object, base: type, methods: Sequence[str] = METH
         BadPolicy: an attribute is misspelled.
     """
     cls = type(worker)
-    settings = [name for owner in base.__mro__ for name in inspect.get_annotations(owner) if name[0] != "_"]
+    annotated = [name for owner in base.__mro__ for name in inspect.get_annotations(owner)]
+    settings = [name for name in annotated if not name.startswith("_")]
     warn_of_shadowed_settings(cls, base, settings)
     warn_of_familiar_attributes(worker, base, settings)
     defined: set[str] = set()
-    for owner in cls.__mro__[: cls.__mro__.index(base)]:
+    application_classes = cls.__mro__[: cls.__mro__.index(base)]
+    for owner in application_classes:
         defined |= vars(owner).keys()
         for name, value in vars(owner).items():
             if name.startswith("_") or hasattr(base, name):
                 continue
-            intended = _closest_match(name, methods if callable(value) else settings)
+            if callable(value):
+                kind = "method"
+                intended = _closest_match(name, methods)
+            else:
+                kind = "setting"
+                intended = _closest_match(name, settings)
             if intended and intended not in defined:
                 message = (
-                    f"{cls.__name__}.{name} is not a {'method' if callable(value) else 'setting'} of {base.__name__}: "
+                    f"{cls.__name__}.{name} is not a {kind} of {base.__name__}: "
                     f"did you mean {intended}? If it is your own attribute, prefix it with an underscore"
                 )
                 if not may_be_application_name(worker, intended, value):
@@ -88,14 +95,20 @@ def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] =
             f"{name}.__init__ must call super().__init__() with the arguments of {base.__name__}. "
             "In a dataclass, call it from __post_init__"
         )
-    label, job = ("the job", work) if work is not None else ("perform", worker.perform)
+    if work is None:
+        label = "perform"
+        job = worker.perform
+    else:
+        label = "the job"
+        job = work
     hooks = [(method, getattr(worker, method)) for method in methods if method != "perform"]
     check_plain_callables(name, [*hooks, (label, job)], work=label)
-    arguments = list(signature(base.perform).parameters)[1:]
+    _self, *arguments = signature(base.perform).parameters
     call = f"perform({', '.join(arguments)})"
     if work is None and type(worker).perform is base.perform:
         takes_work = "work" in signature(base.process).parameters
-        raise BadPolicy(f"{name} has no job. Override {call}" + (" or pass process(work)" if takes_work else ""))
+        alternative = " or pass process(work)" if takes_work else ""
+        raise BadPolicy(f"{name} has no job. Override {call}{alternative}")
     try:
         checked = accepting_term(job, *arguments)
     except TypeError as exc:  # otherwise every iteration would fail, perhaps first at 3 a.m.
@@ -124,14 +137,15 @@ def accepting_term(job: Callable[..., T], *arguments: str) -> Callable[..., T]:
     Raises:
         TypeError: the job cannot be called either way.
     """
+    other_arguments = arguments[:-1]
     try:
         check_call(job, *arguments)
     except TypeError as problem:
         try:
-            check_call(job, *arguments[:-1])
+            check_call(job, *other_arguments)
         except TypeError:
             raise problem from None
-        if arguments[:-1] and "term" in signature(job).parameters:  # it would get the shard or bucket in its place
+        if other_arguments and "term" in signature(job).parameters:  # it would get the shard or bucket as `term`
             raise
         return WithoutTerm(job)
     if keeps_default(job, *arguments):
@@ -258,4 +272,5 @@ def check_not_in_event_loop(caller: str) -> None:
 
 
 def _closest_match(name: str, known: Iterable[str]) -> str | None:
-    return next(iter(difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.8)), None)
+    matches = difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.8)
+    return matches[0] if matches else None
