@@ -31,6 +31,9 @@ from politics.worker.streak import FailureStreak
 
 log = logging.getLogger("politics")
 
+_MIN_RELEASE_WAIT_SECONDS = 5.0
+"""A block waits for its release for the length of a lease, but at least this long."""
+
 
 class AsyncTerm:
     """The leadership held inside `async with lead(...)`. Synchronous members are thread-safe."""
@@ -102,10 +105,12 @@ class Lead:
             raise RuntimeError("lead() must be entered in a task")
         if self._task is not None:
             raise RuntimeError("A lead() can be entered only once. Call lead() again")
-        self._task, self._cancelling = task, task.cancelling()
+        self._task = task
+        self._cancelling = task.cancelling()  # the cancellation requests that predate the block
         self._loop = asyncio.get_running_loop()
         self._elected: asyncio.Future[LeaseTerm] = self._loop.create_future()
-        self._lost_event, self._ended = asyncio.Event(), self._loop.create_future()
+        self._lost_event = asyncio.Event()
+        self._ended = self._loop.create_future()
         self._leader_loop.begin()
         try:
             term = AsyncTerm(await self._elected, self._lost_event)
@@ -127,9 +132,12 @@ class Lead:
             self._request_release()
             return
         # As in asyncio.timeout(), a concurrent cancellation from elsewhere propagates.
-        is_own = self._cancelled and self._task.uncancel() <= self._cancelling
+        is_cancelled_only_by_us = False
+        if self._cancelled:
+            other_requests = self._task.uncancel()
+            is_cancelled_only_by_us = other_requests <= self._cancelling
         await self._release()
-        if is_own and exc_type is not None and issubclass(exc_type, asyncio.CancelledError):
+        if is_cancelled_only_by_us and exc_type is not None and issubclass(exc_type, asyncio.CancelledError):
             raise LeadershipLost(self._lost_reason) from exc
 
     def _request_release(self) -> None:
@@ -143,8 +151,11 @@ class Lead:
         self._lost_event.set()
         cancelled: asyncio.CancelledError | None = None
         # The store's timeouts normally end this much sooner. After one lease there is nothing left to release.
-        deadline = self._loop.time() + max(5.0, self._leader_loop.policy.ttl)
-        while self._leader_loop.alive and (remaining := deadline - self._loop.time()) > 0:
+        deadline = self._loop.time() + max(_MIN_RELEASE_WAIT_SECONDS, self._leader_loop.policy.ttl)
+        while self._leader_loop.alive:
+            remaining = deadline - self._loop.time()
+            if remaining <= 0:
+                break
             try:
                 if self._ended.done():
                     await asyncio.sleep(0.001)  # the thread is about to exit, and join() would block the loop
@@ -275,10 +286,12 @@ async def work_while_leading(
     streak = FailureStreak(SystemClock())
     while True:
         leading = lead(name, **options)
-        stopped = None
+        was_elected = False
+        stopped = False
         leading._leader_loop.streak = streak  # each term has a new loop
         try:
             async with leading as term:
+                was_elected = True
                 try:
                     await job(term)
                 except BaseException as error:
@@ -286,7 +299,7 @@ async def work_while_leading(
                     if isinstance(error, Exception):  # before the release, which writes the streak
                         streak.end(classify(error, stopped=stopped))
                     raise
-                stopped = True
+                stopped = True  # the job is done, so only the end of the term can interrupt the wait below
                 failures = 0
                 await term.wait_lost()
         except BaseException as exc:
@@ -294,9 +307,9 @@ async def work_while_leading(
             cancelled = isinstance(exc, asyncio.CancelledError) and (task is None or task.cancelling())
             if cancelled or isinstance(exc, GeneratorExit | KeyboardInterrupt | SystemExit):
                 raise  # these are meant for the application's task, which this loop runs in
-            if stopped is None and isinstance(exc, ElectionError):
+            if not was_elected and isinstance(exc, ElectionError):
                 failures += 1
                 log.error("%s: cannot campaign, will retry: %s", name, exc)
             else:
-                failures = report_term(name, classify(exc, stopped=bool(stopped)), failures)
+                failures = report_term(name, classify(exc, stopped=stopped), failures)
         await asyncio.sleep(pause_after_term(failures, random.random(), poll))

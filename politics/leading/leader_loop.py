@@ -1,6 +1,5 @@
 """`LeaderLoop`: a thread that campaigns for a lease, calls a function while it holds the lease, and releases it."""
 
-import functools
 import logging
 import threading
 from collections.abc import Callable, Sequence
@@ -31,6 +30,8 @@ from politics.worker.yielding import rerun_pause
 log = logging.getLogger("politics")
 
 DEFAULT_GRACE_SECONDS = 10.0
+_HANDOVER_PAUSE_POLLS = 1.2
+"""The pause after a term, in poll intervals. It is long enough for every other candidate to poll first."""
 
 Govern = Callable[[LeaseTerm], object]
 """Called with each term on the loop's thread. The lease is released when it returns."""
@@ -54,7 +55,8 @@ class Options(TypedDict, total=False):
 
 def check_options(options: Options) -> None:
     """Raise `TypeError` for keyword arguments that are not in `Options`."""
-    if unknown := options.keys() - Options.__annotations__.keys():
+    unknown = options.keys() - Options.__annotations__.keys()
+    if unknown:
         supported = ", ".join(Options.__annotations__)
         raise TypeError(f"Unknown option {', '.join(sorted(unknown))}. Supported: {supported}")
 
@@ -145,16 +147,15 @@ class LeaderLoop(LeaseLifeCycle):
         return self.streak.around({CONTINUOUS_KEY: True})
 
     def _serve(self, lease: LeaseTerm) -> float:
-        # The zero grace of `lead` applies only at shutdown.
+        # `lead` has a grace of zero for shutdown, but its block still gets time to react to the time limit.
         limits = Limits(self._limit, self.grace or DEFAULT_GRACE_SECONDS, on_abandon=self._after_job)
         reason = ""
         try:
             with self._supervisor.holding(lease):
                 log.info("%s: elected leader (fence %d)", self.group, lease.fence)
-                call = functools.partial(self._supervisor.call, lambda: self._govern(lease), lease, "the job", limits)
                 self.streak.start()
                 try:
-                    self._after_job(call())
+                    self._after_job(self._supervisor.call(lambda: self._govern(lease), lease, "the job", limits))
                 finally:
                     reason = lease.reason  # resigning overwrites it
         finally:
@@ -200,15 +201,21 @@ def report_term(name: str, outcome: Outcome, failures: int) -> int:
             log.info("%s", outcome.reason)
         case Ending.INTERRUPTED:
             log.warning("%s: the job was interrupted", name, exc_info=outcome.error)
-    return failures + 1 if outcome.ending in (Ending.FAILED, Ending.OTHER_LEASE_LOST) else 0
+    if outcome.ending in (Ending.FAILED, Ending.OTHER_LEASE_LOST):
+        return failures + 1
+    return 0
 
 
 def pause_after_term(failures: int, jitter: float, poll: float) -> float:
     """Return the seconds until the next campaign. After a requested handover, the other candidates poll first."""
-    return rerun_pause(failures, jitter, poll=poll) if failures else 1.2 * poll
+    if failures:
+        return rerun_pause(failures, jitter, poll=poll)
+    return _HANDOVER_PAUSE_POLLS * poll
 
 
 def wait_until_near_expiry(term: LeaseTerm, margin: float) -> None:
     """Wait until `term.lost` is set, or fewer than `margin` seconds of the lease remain."""
-    while (seconds := term.remaining() - margin) > 0 and not term.lost.wait(seconds):
-        pass
+    while True:  # each renewal postpones the expiry
+        seconds = term.remaining() - margin
+        if seconds <= 0 or term.lost.wait(seconds):
+            return

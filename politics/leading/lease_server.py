@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import secrets
 from collections.abc import Mapping, Sequence
-from itertools import accumulate
 from typing import Any
 
 from discovery.errors import BadAddress
@@ -52,8 +51,13 @@ class LeaseServer:
         """The object's current address, which follows changes to this host's addresses."""
         self._server.toward = self.toward
         first, *others = self._server.hosts
-        sizes = accumulate(len(host) + 1 for host in others)
-        hosts = [first, *(host for host, size in zip(others, sizes, strict=True) if size <= MAX_EXTRA_HOSTS_CHARS)]
+        hosts = [first]
+        extra_chars = 0
+        for host in others:
+            extra_chars += len(host) + 1  # with its comma
+            if extra_chars > MAX_EXTRA_HOSTS_CHARS:
+                break
+            hosts.append(host)
         return str(Address(self.id, ",".join(hosts), self._server.port))
 
     def close(self) -> None:
@@ -66,7 +70,10 @@ def encode_address(key: str, address: str) -> dict[str, str]:
     with contextlib.suppress(BadAddress):
         found = Address.parse(address)
         first, _, others = found.host.partition(",")
-        return {key: str(found._replace(host=first))} | ({EXTRA_HOSTS_KEY: others} if others else {})
+        note = {key: str(found._replace(host=first))}
+        if others:
+            note[EXTRA_HOSTS_KEY] = others
+        return note
     return {key: address}
 
 

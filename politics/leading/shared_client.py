@@ -23,6 +23,8 @@ log = logging.getLogger("politics")
 
 WARN_AFTER_SECONDS = 1.0
 """How long a call waits for a server before it logs a warning."""
+_MIN_CALL_SECONDS = 0.001
+"""The timeout of a call whose deadline has just passed."""
 
 
 class ServerLocation(NamedTuple):
@@ -74,7 +76,9 @@ class SharedClient:
         with self._changed:
             if location == self._location:
                 return
-            self._location, connection, self._connection = location, self._connection, None
+            connection = self._connection
+            self._location = location
+            self._connection = None
             self._changed.notify_all()
         if connection:
             connection.stream.close()
@@ -104,9 +108,15 @@ class SharedClient:
     def _stay_connected(self) -> None:
         tried = None
         failures = 0
-        while location := self._next_location(tried, failures):
-            self._connect_error = self._connect_error if location == tried else ""
-            tried, failures = location, failures + 1 if location == tried else 1
+        while True:
+            location = self._next_location(tried, failures)
+            if location is None:
+                return
+            if location != tried:
+                self._connect_error = ""
+                failures = 0
+            tried = location
+            failures += 1  # until this attempt has proved successful
             try:
                 stream = self._client.stream(location.address, "attend", within=self._policy.renew_every)
             except Exception as exc:  # noqa: BLE001 - whatever listens there may send any error
@@ -119,7 +129,8 @@ class SharedClient:
                     stream.next_batch()  # returns when either side disconnects
                 self._deactivate(connection)
             stream.drop()
-            failures = failures if connection.failed else 0
+            if not connection.failed:
+                failures = 0
 
     def _next_location(self, tried: ServerLocation | None, failures: int) -> ServerLocation | None:
         """Return the server to connect to, backing off if it has failed before. Return None after `close`."""
@@ -187,8 +198,8 @@ class SharedClient:
                     f"{self._name!r} was shared before this process was forked. Enter a new Shared here"
                 )
             with self._changed:
-                found: Callable[[], object] = lambda: self._connection or self._failure  # noqa: E731
-                self._changed.wait_for(found, max(0.0, min(deadline - self._now(), WARN_AFTER_SECONDS)))
+                timeout = min(deadline - self._now(), WARN_AFTER_SECONDS)
+                self._changed.wait_for(lambda: bool(self._connection or self._failure), max(0.0, timeout))
                 if self._failure:
                     raise self._failure.with_traceback(None)  # it may be raised many times
                 if self._connection:
@@ -201,7 +212,9 @@ class SharedClient:
 
     def _call_server(self, connection: LivenessConnection, arguments: list[Any], deadline: float) -> Any:
         address = connection.location.address
-        within = None if deadline == math.inf else max(0.001, deadline - self._now())
+        within = None
+        if deadline < math.inf:
+            within = max(_MIN_CALL_SECONDS, deadline - self._now())
         call = Call(self._client, address, "call", arguments, within=within)
         self._calls[call] = connection.location
         try:
@@ -212,7 +225,7 @@ class SharedClient:
                 call.confirm()
             return result
         except RequestCanceled:
-            if call in self._calls:
+            if call in self._calls:  # `_abort` would have removed it
                 raise  # raised by the object itself
             message = f"{address.host}:{address.port} did not respond, and another process has taken over"
             raise ConnectionLost(message, maybe_executed=True) from None

@@ -16,6 +16,9 @@ from election.clock import SystemClock
 
 log = logging.getLogger("politics")
 
+_DISCONNECT_SECONDS = 0.1
+"""How long the serving process's own client gets to disconnect."""
+
 
 class ServingTerm:
     """Serves the object for one term. Thread-safe.
@@ -80,8 +83,7 @@ class ServingTerm:
         """
         with self._changed:
             remaining = self._started_at + connect_window - self._now()
-            # The local client also needs a moment to disconnect.
-            self._changed.wait_for(lambda: self._closed, max(remaining, 0.1))
+            self._changed.wait_for(lambda: self._closed, max(remaining, _DISCONNECT_SECONDS))
             if self._clients and not self._closed:
                 log.info("%s: serving until the other clients have finished", self._term.name)
             self._changed.wait_for(lambda: self._closed or not self._clients)
@@ -89,12 +91,17 @@ class ServingTerm:
     def close(self, grace: float) -> None:
         """Reject new calls, and wait for running ones until `grace` seconds pass or the term expires."""
         with self._changed:
-            self._closed, clients, deadline = True, tuple(self._clients), self._now() + grace
+            self._closed = True
+            clients = tuple(self._clients)
+            deadline = self._now() + grace
             self._changed.notify_all()
         for client in clients:
             client.cancel()
         with self._changed:
-            while self._running and (remaining := min(deadline - self._now(), self._term.remaining())) > 0:
+            while self._running:
+                remaining = min(deadline - self._now(), self._term.remaining())
+                if remaining <= 0:
+                    break
                 self._changed.wait(remaining)
             running = self._running
         if running:
@@ -140,7 +147,8 @@ class SharedEndpoint:
         return self._current().call(method, args, kwargs)
 
     def _current(self) -> ServingTerm:
-        if (serving := self.serving) is None:
+        serving = self.serving  # read once, because the campaign thread may clear it
+        if serving is None:
             raise not_served(self.object_id)
         return serving
 

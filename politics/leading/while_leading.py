@@ -133,28 +133,29 @@ class WhileLeading:
     def _run_service(self, term: LeaseTerm) -> None:
         """Start the service. A second thread stops it, because `start` may block."""
         margin = self._leader_loop.policy.ttl / 3
-        errors = list[BaseException]()
+        stop_errors = list[BaseException]()
         clock = SystemClock()
-        returned = threading.Event()
-        started_at = clock.now()
+        start_ended = threading.Event()
+        start_deadline = clock.now() + START_WAIT_SECONDS
+        # The lock decides which comes first: either `start` fails and `stop` is never called, or `stop` is called.
         state_lock = threading.Lock()
-        failed = False
-        stopping = False
+        start_failed = False
+        stop_called = False
 
         def stop_in_time() -> None:
-            nonlocal stopping
+            nonlocal stop_called
             wait_until_near_expiry(term, margin)
-            clock.wait(returned, min(started_at + START_WAIT_SECONDS - clock.now(), term.remaining()))
+            clock.wait(start_ended, min(start_deadline - clock.now(), term.remaining()))
             with state_lock:
-                stopping = not failed
-            if not stopping:
-                return
+                if start_failed:
+                    return
+                stop_called = True
             with user_code(last=True):
                 try:
                     self._call_stop(term)
                 except BaseException as exc:
                     log.exception("%s: stop failed, so the service may still be running", self._name)
-                    errors.append(exc)
+                    stop_errors.append(exc)
 
         term.check()
         stopper = threading.Thread(target=stop_in_time, name=f"politics-{self._name}-stop", daemon=True)
@@ -163,20 +164,21 @@ class WhileLeading:
             self._start_service()
         except BaseException:
             with state_lock:
-                failed = True
-            if stopping:  # `stop` may have caused this error; keep the lease until it returns
+                start_failed = True
+            if stop_called:  # `stop` may have caused this error; keep the lease until it returns
                 stopper.join()
-            if not errors:
+            if not stop_errors:
                 raise
         finally:
-            returned.set()
+            start_ended.set()
         stopper.join()
-        if errors:
-            message = f"{self._name}: stop failed, so the service may still be running: {safe_repr(errors[0])}"
+        if stop_errors:
+            message = f"{self._name}: stop failed, so the service may still be running: {safe_repr(stop_errors[0])}"
+            failure = SystemExit(message)
             # Raising is not enough: after the time limit it counts as a failure, and the loop would campaign again.
-            self._leader_loop.failure = end = SystemExit(message)
+            self._leader_loop.failure = failure
             self._leader_loop.ask_to_stop("stop failed")
-            raise end from errors[0]
+            raise failure from stop_errors[0]
         if not term.lost.is_set():
             raise LeadershipLost(f"{self._name}: stopped before expiry because the lease was not renewed in time")
 
