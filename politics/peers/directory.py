@@ -41,6 +41,8 @@ MULTICAST_RETRY_SECONDS = 30.0
 """Multicast is retried, because the process may have started before the network was up."""
 GOODBYE_TIMEOUT_SECONDS = 1.0
 """How long to wait for goodbyes at exit, and when some members stop: see `PeerDirectory.remove`."""
+_LEADER_CHECKS_PER_HEARTBEAT = 4
+"""So that a leader that cannot renew stops being announced as one, even while its job is still running."""
 
 now = SystemClock().now
 
@@ -139,9 +141,12 @@ class PeerDirectory:
         with self._lock:
             self.members = tuple(other for other in self.members if other is not member)
         self.wake.set()
-        if joined := self._participants.pop(member, None):
+        joined = self._participants.pop(member, None)
+        if joined:
             board, participant = joined
-            board.leave(participant, GOODBYE_TIMEOUT_SECONDS if member.monitored or not member.closes else 0.0)
+            must_wait = member.monitored or not member.closes
+            timeout = GOODBYE_TIMEOUT_SECONDS if must_wait else 0.0
+            board.leave(participant, timeout)
 
     def peers_of(self, group: str, prefix: str = "") -> list[Peer]:
         """Return a group's peers. mDNS data is fresher, so it takes precedence over the store's."""
@@ -149,8 +154,10 @@ class PeerDirectory:
 
     def refresh(self, member: AnnouncedMember, wait: float = DISCOVERY_SECONDS) -> None:
         """Read the announcements in a member's store, waiting up to `wait` seconds for the result."""
-        if joined := self._participants.get(member):
-            joined[0].settle(wait)
+        joined = self._participants.get(member)
+        if joined:
+            board, _ = joined
+            board.settle(wait)
 
     def close(self) -> None:
         """Withdraw all members and wait briefly for the goodbyes. Runs at exit, and does nothing in a forked child."""
@@ -163,7 +170,8 @@ class PeerDirectory:
         self._participants = {}
         for board, participant in participants:
             board.leave(participant)
-        for board, participant in dict(participants).items():
+        one_per_board = dict(participants)  # all goodbyes are on their way, so one wait for each board is enough
+        for board, participant in one_per_board.items():
             board.leave(participant, GOODBYE_TIMEOUT_SECONDS)
         if thread:
             join_thread(thread, GOODBYE_TIMEOUT_SECONDS)
@@ -171,7 +179,7 @@ class PeerDirectory:
     def _on_store_announcement(self, name: str, properties: Properties | None) -> None:
         """Record a peer that is announced in a store. Called on the board's thread."""
         with self._lock:
-            self.store_peers.update_peer(name, None if properties is None else parse(properties))
+            _record_from_store(self.store_peers, name, properties)
 
     def _run(self, mdns_peers: DiscoveredPeers) -> None:
         """Serve while there are members. After any error, including a bug, wait and start over."""
@@ -185,12 +193,20 @@ class PeerDirectory:
                 self._log_unavailable(exc)
             finally:
                 mdns_peers.clear()
-            retry_at = now() + MULTICAST_RETRY_SECONDS
-            while (remaining := retry_at - now()) > 0:
-                self.wake.clear()  # before reading the members, so that no wake-up is lost
-                if not self._current():
-                    return
-                self.wake.wait(remaining)
+            if not self._wait_for_retry():
+                return
+
+    def _wait_for_retry(self) -> bool:
+        """Wait for `MULTICAST_RETRY_SECONDS`. Return False as soon as no member uses mDNS."""
+        retry_at = now() + MULTICAST_RETRY_SECONDS
+        while True:
+            remaining = retry_at - now()
+            if remaining <= 0:
+                return True
+            self.wake.clear()  # before reading the members, so that no wake-up is lost
+            if not self._current():
+                return False
+            self.wake.wait(remaining)
 
     def _log_unavailable(self, exc: Exception) -> None:
         """Log why discovery is unavailable, once per exception class. Unexpected errors include the traceback."""
@@ -201,26 +217,30 @@ class PeerDirectory:
                 log.info("discovering peers through the store only: %s", explain(exc))
                 return
             text = "peer discovery is unavailable, but elections still work: %s (disable it with announce=False)"
-            log.warning(text, explain(exc), exc_info=None if expected else exc)
+            exc_info = None if expected else exc
+            log.warning(text, explain(exc), exc_info=exc_info)
 
     def _serve(self, beacon: Beacon) -> None:
         announced: dict[AnnouncedMember, Announcement] = {}
         while True:
             self.wake.clear()  # before reading the members, so that no wake-up is lost
-            if not (members := self._current()):
+            members = self._current()
+            if not members:
                 return
             for member in members:
                 announced[member] = member.update(beacon)
             for gone in announced.keys() - set(self.members):
                 announced.pop(gone).withdraw()
                 gone.forget_announcement()
-            # Check a leader's term four times per heartbeat, so that a leader that cannot renew stops being announced
-            # as one even while its job is still running.
-            pause = heartbeat() / (4 if any(member.leads for member in members) else 1)
-            self.wake.wait(max(0.0, min(pause, min(member.due for member in members) - now())))
+            pause = heartbeat()
+            if any(member.leads for member in members):
+                pause /= _LEADER_CHECKS_PER_HEARTBEAT
+            next_due = min(member.due for member in members)
+            pause = min(pause, next_due - now())
+            self.wake.wait(max(0.0, pause))
 
     def _current(self) -> tuple[AnnouncedMember, ...]:
-        """Return the members that use mDNS. If there are none the thread must exit, and the next starts a new one."""
+        """Return the members that use mDNS. If there are none, the thread must exit: `notify` starts a new one."""
         with self._lock:
             members = tuple(member for member in self.members if member.uses_mdns)
             self._serving = bool(members)
@@ -232,8 +252,9 @@ class PeerDirectory:
     def _on_sighting(self, mdns_peers: DiscoveredPeers, change: Change, sighting: Sighting) -> None:
         """Record an announcement, and nudge some standbys if a lease may be free. Called on the beacon's thread."""
         before, after = record(mdns_peers, change, sighting)
-        joined_or_left = None if before and after else before or after
-        if self.watchers and joined_or_left and self._members_in_group_of(joined_or_left):
+        peer = before or after
+        has_joined_or_left = before is None or after is None
+        if self.watchers and peer and has_joined_or_left and self._members_in_group_of(peer):
             for watcher in self.watchers.copy():
                 watcher.set()
         if before and may_be_free(before, after):
@@ -241,8 +262,14 @@ class PeerDirectory:
                 if should_poll(mdns_peers.count(before.group, before.prefix), random.random()):
                     due = member.due
                     member.nudge()
-                    if member.due < due:
+                    if member.due < due:  # it has deferred the nudge, which is now up to the directory's thread
                         self.wake.set()
+
+
+def _record_from_store(store_peers: DiscoveredPeers, name: str, properties: Properties | None) -> None:
+    """Apply an announcement in a store to `store_peers`. None means that it was withdrawn."""
+    peer = None if properties is None else parse(properties)
+    store_peers.update_peer(name, peer)
 
 
 # Keyed by PID: a forked child has none of its parent's threads, and must not announce its parent's workers.
@@ -252,7 +279,9 @@ _directories: dict[int, PeerDirectory] = {}
 def process_directory() -> PeerDirectory:
     """Return the directory of this process, which all its workers share."""
     pid = os.getpid()
-    return _directories.get(pid) or _directories.setdefault(pid, PeerDirectory())
+    if pid not in _directories:
+        _directories.setdefault(pid, PeerDirectory())  # if two threads get here, the first one wins
+    return _directories[pid]
 
 
 def is_shared(register: Register) -> bool:
@@ -277,14 +306,12 @@ def listening(register: Register | None = None, *, thorough: bool = False) -> It
         MulticastUnavailable: this host has no multicast, and there is no network store to fall back on.
     """
     store_peers = DiscoveredPeers()
-
-    def on_store_announcement(name: str, properties: Properties | None) -> None:
-        store_peers.update_peer(name, None if properties is None else parse(properties))
-
     with contextlib.ExitStack() as stack:
         board = None
         if register is not None and is_shared(register):
-            participant = BoardParticipant(ANNOUNCEMENT_KIND, register, dict, on_store_announcement, haste=False)
+            on_announcement = partial(_record_from_store, store_peers)
+            no_notices: Callable[[], Notices] = dict
+            participant = BoardParticipant(ANNOUNCEMENT_KIND, register, no_notices, on_announcement, haste=False)
             board = join(participant, heartbeat())
             stack.callback(board.leave, participant, GOODBYE_TIMEOUT_SECONDS)
         listener = None
@@ -296,7 +323,9 @@ def listening(register: Register | None = None, *, thorough: bool = False) -> It
                 raise
 
         def peers() -> list[Peer]:
-            mdns_peers = listener.peers(thorough=thorough, is_only_source=board is None) if listener else []
+            mdns_peers = []
+            if listener:
+                mdns_peers = listener.peers(thorough=thorough, is_only_source=board is None)
             if board:
                 board.settle(DISCOVERY_SECONDS)
             found = union(store_peers.all(), mdns_peers)

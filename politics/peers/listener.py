@@ -46,7 +46,9 @@ class MdnsListener:
         """
         while not self._has_waited:
             may_miss_members = is_only_source and self._has_heard_another_host
-            last_reply_at = None if thorough or may_miss_members else self._last_reply_at
+            last_reply_at = self._last_reply_at
+            if thorough or may_miss_members:
+                last_reply_at = None  # wait as long as if nobody had replied
             remaining = listen_deadline(self._started_at, last_reply_at, heartbeat()) - clock.now()
             self._has_waited = remaining <= 0
             clock.wait(self._changed, max(0.0, remaining))
@@ -67,7 +69,8 @@ class MdnsListener:
 
 def record(mdns_peers: DiscoveredPeers, change: Change, sighting: Sighting) -> tuple[Peer | None, Peer | None]:
     """Apply an announcement to `mdns_peers`. Return the previous and the current peer."""
-    return mdns_peers.update_peer(sighting.name, None if change == "removed" else parse(sighting.properties))
+    peer = None if change == "removed" else parse(sighting.properties)
+    return mdns_peers.update_peer(sighting.name, peer)
 
 
 class _HeadStart(logging.Filter):

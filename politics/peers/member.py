@@ -71,15 +71,14 @@ class Member:
         check_name_clash("discovery")
         from politics.peers.membership import Membership  # deferred, because it loads mDNS
 
-        return Membership(
-            candidate, self._politics_register, closes=self._politics_register is not self.store, schedule=schedule
-        )
+        owns_register = self._politics_register is not self.store
+        return Membership(candidate, self._politics_register, closes=owns_register, schedule=schedule)
 
 
 def with_options_signature(constructor: F) -> F:
     """Expose a constructor's `**options` as keyword parameters to `help`, and to code that uses `inspect.signature`."""
     self_parameter, options = inspect.signature(constructor).parameters.values()
-    (known,) = get_args(options.annotation)
+    (known,) = get_args(options.annotation)  # the `TypedDict` in `Unpack[...]`
     named = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in known.__annotations__]
     vars(constructor)["__signature__"] = inspect.Signature([self_parameter, *named])
     return constructor
@@ -97,7 +96,8 @@ def set_options(worker: Member, options: Mapping[str, Any], known: type) -> set[
         TypeError: an option is unknown.
     """
     names = known.__annotations__.keys()
-    if unknown := sorted(options.keys() - names):
+    unknown = sorted(options.keys() - names)
+    if unknown:
         advice = advise_on_keywords(options, names) or f"Supported: {', '.join(names)}"
         raise TypeError(f"Unknown option {', '.join(unknown)}. {advice}")
     given = {name: value for name, value in options.items() if value is not None}

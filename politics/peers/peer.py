@@ -81,11 +81,15 @@ class Peer:
         # Releases without prefixes ignore an announcement that has no `group`, instead of reporting a split.
         fields = {"scope": self.scope} if self.prefix else {"group": self.group}
         fields |= {"id": self.id, "host": self.host, "pid": str(self.pid), "store": self.store}
-        fields |= {"url": self.store_url} if self.store_url else {}
+        if self.store_url:
+            fields["url"] = self.store_url
         fields |= self.timing.properties()
         fields |= self._obstacles.properties()
-        fields |= {"rival": self._rival} if self._rival else {}
-        return fields | ({} if self.fence is None else {"fence": str(self.fence)})
+        if self._rival:
+            fields["rival"] = self._rival
+        if self.fence is not None:
+            fields["fence"] = str(self.fence)
+        return fields
 
 
 class SchedulerPeer(Peer):
@@ -131,27 +135,44 @@ def parse(properties: Mapping[str, str]) -> Peer | None:
 
     The result is safe to display, and its group is safe to look up in a store.
     """
-    parts = {key: properties.get(key, "") for key in ("group", "store", *_PROPERTY_PATTERNS)}
+    parts = {key: properties.get(key, "") for key in ("store", *_PROPERTY_PATTERNS)}
     well_formed = all(re.fullmatch(pattern, parts[key], re.ASCII) for key, pattern in _PROPERTY_PATTERNS.items())
-    kind, key = (SchedulerPeer, "scheduler") if "scheduler" in properties else (Peer, "scope")
-    prefix, _, group = properties.get(key, scope_of(parts["group"], "")).partition("/")
-    well_formed = well_formed and bool(re.fullmatch(r"[\w.-]{0,32}", prefix, re.ASCII))
-    try:
-        check_name(group.removesuffix("/") if kind is SchedulerPeer else group)
-        check_name(group)
-    except BadPolicy:
-        return None
     if not well_formed or not parts["store"].isprintable():
         return None
+    prefix, _, group = _announced_scope(properties).partition("/")
+    if not re.fullmatch(r"[\w.-]{0,32}", prefix, re.ASCII):
+        return None
+    is_scheduler = "scheduler" in properties
+    try:
+        check_name(group)
+        if is_scheduler:
+            check_name(group.removesuffix("/"))
+    except BadPolicy:
+        return None
+    kind = SchedulerPeer if is_scheduler else Peer
     fence = int(parts["fence"]) if parts["fence"] else None
-    url = safe_url(properties.get("url", ""))
-    pid = int(parts["pid"])
-    timing = parse_timing(properties)
-    obstacles = parse_obstacles(properties)
-    jobs = parse_job_set(properties.get("jobs", ""))
-    rival = properties.get("rival", "")  # only compared with IDs, and never displayed
-    store = parts["store"]
-    return kind(group, parts["id"], parts["host"], pid, store, fence, url, prefix, timing, obstacles, jobs, rival)
+    return kind(
+        group=group,
+        id=parts["id"],
+        host=parts["host"],
+        pid=int(parts["pid"]),
+        store=parts["store"],
+        fence=fence,
+        store_url=safe_url(properties.get("url", "")),
+        prefix=prefix,
+        timing=parse_timing(properties),
+        _obstacles=parse_obstacles(properties),
+        _jobs=parse_job_set(properties.get("jobs", "")),
+        _rival=properties.get("rival", ""),  # only compared with IDs, and never displayed
+    )
+
+
+def _announced_scope(properties: Mapping[str, str]) -> str:
+    if "scheduler" in properties:
+        return properties["scheduler"]
+    if "scope" in properties:
+        return properties["scope"]
+    return scope_of(properties.get("group", ""), prefix="")
 
 
 def safe_url(url: str) -> str:
@@ -159,7 +180,10 @@ def safe_url(url: str) -> str:
     fits = url.isprintable() and len(url.encode()) <= MAX_URL_BYTES
     # We never open an announced URL, but an operator may paste it into a command. These options would run code.
     runs_code = re.search(r"(credential_provider|kubeconfig)\s*=", unquote(url.partition("?")[2]))
-    return url if fits and not runs_code and re.fullmatch(r"[a-z+]+://[^@]*", url) else ""
+    if not fits or runs_code:
+        return ""
+    is_url_without_login = re.fullmatch(r"[a-z+]+://[^@]*", url)
+    return url if is_url_without_login else ""
 
 
 def changes(before: Sequence[Peer], after: Sequence[Peer]) -> list[tuple[PeerChange, Peer]]:
@@ -185,9 +209,12 @@ def listen_deadline(started: float, last: float | None, heartbeat: float) -> flo
         last: when the last reply arrived, on the same clock, or None if none has.
         heartbeat: seconds between two announcements of a member.
     """
+    latest = started + DISCOVERY_SECONDS
     if last is None:
-        return started + DISCOVERY_SECONDS
-    return min(started + DISCOVERY_SECONDS, max(last, started + REQUERY_HEARTBEATS * heartbeat) + QUIET_SECONDS)
+        return latest
+    requeried_at = started + REQUERY_HEARTBEATS * heartbeat
+    quiet_since = max(last, requeried_at)
+    return min(latest, quiet_since + QUIET_SECONDS)
 
 
 class DiscoveredPeers:
@@ -210,7 +237,8 @@ class DiscoveredPeers:
         if after and len(self._groups.get(after.scope, ())) >= MAX_PEERS:
             after = None
         if after:
-            self._peers[name] = self._groups.setdefault(after.scope, {})[name] = after
+            self._peers[name] = after
+            self._groups.setdefault(after.scope, {})[name] = after
         return before, after
 
     def __len__(self) -> int:
@@ -229,7 +257,8 @@ class DiscoveredPeers:
         return sorted(self._peers.values(), key=lambda peer: (peer.group, peer.host, peer.pid))
 
     def clear(self) -> None:
-        self._peers, self._groups = {}, {}
+        self._peers = {}
+        self._groups = {}
 
 
 def union(*sources: Iterable[Peer]) -> list[Peer]:
@@ -250,9 +279,13 @@ def may_be_free(before: Peer | None, after: Peer | None) -> bool:
     A resigning leader announces after it has written the open record. It may already have announced that it no longer
     leads, so an update that changes nothing counts too, as does every goodbye. A peer that leads holds the lease.
     """
+    if before is None:
+        return False
     if after is None:
-        return before is not None
-    return not after.leads and before is not None and (before == after or before.leads)
+        return True
+    if after.leads:
+        return False
+    return before == after or before.leads
 
 
 def should_poll(peers: int, draw: float) -> bool:
@@ -329,15 +362,18 @@ class SplitDetector:
                 because our own value may be the stale one.
             now: the current time in seconds, on the same clock.
         """
-        differing = {(p.id, p.store, store): p for p in peers if store and p.store and p.store != store}
+        comparable = [peer for peer in peers if store and peer.store]
+        differing = {(peer.id, peer.store, store): peer for peer in comparable if peer.store != store}
         self.suspects = {key: self.suspects.get(key, now) for key in differing}
-        confirmed = [
-            peer
-            for key, peer in differing.items()
-            if checked_at >= self.suspects[key]
-            and now - self.suspects[key] >= self.confirm
-            and peer.id not in self.reported
-        ][: MAX_SPLIT_REPORTS - len(self.reported)]
+        confirmed = []
+        for key, peer in differing.items():
+            since = self.suspects[key]
+            has_rechecked = checked_at >= since
+            has_lasted = now - since >= self.confirm
+            if has_rechecked and has_lasted and peer.id not in self.reported:
+                confirmed.append(peer)
+        reports_left = MAX_SPLIT_REPORTS - len(self.reported)
+        confirmed = confirmed[:reports_left]
         self.reported |= {peer.id for peer in confirmed}
         return confirmed
 

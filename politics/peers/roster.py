@@ -31,14 +31,14 @@ class RosterReader:
         try:
             self._reader.read(store, everything=True)
             watched = self._reader.watched()
-            self._reader.find_dead(watched, store.versions([*map(pulse_key, watched)]), self._failed_at)
+            pulse_versions = store.versions([pulse_key(process) for process in watched])
+            self._reader.find_dead(watched, pulse_versions, self._failed_at)
         except StoreUnavailable:
             self._failed_at = uptime()
             raise
         notices = [item for sheet in self._reader.notices() for item in sheet.items()]
-        return [
-            peer for name, fields in notices if name.startswith(f"{ANNOUNCEMENT_KIND} ") and (peer := parse(fields))
-        ]
+        peers = [parse(fields) for name, fields in notices if name.startswith(f"{ANNOUNCEMENT_KIND} ")]
+        return [peer for peer in peers if peer]
 
     @property
     def has_silent(self) -> bool:

@@ -52,8 +52,9 @@ def describe_jobs(schedules: Mapping[str, object]) -> str:
 
 def parse_timing(properties: Mapping[str, str]) -> Timing:
     """Read a peer's timing. A value that is not safe to display counts as not announced."""
-    values = (properties.get(name, "") for name in Timing._fields)
-    return Timing(*(text if _fits(text) else "" for text in values))
+    announced = {name: properties.get(name, "") for name in Timing._fields}
+    safe = {name: text for name, text in announced.items() if _fits(text)}
+    return Timing(**safe)
 
 
 class AnnouncedJob(NamedTuple):
