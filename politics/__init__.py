@@ -172,7 +172,8 @@ def _import_name(name: str) -> object:
     from election.runtime.lazy_imports import lazy_getattr
 
     try:
-        return lazy_getattr(__name__, _HOMES, renamed=_compat.RENAMED[__name__], stacklevel=3)(name)
+        look_up = lazy_getattr(__name__, _HOMES, renamed=_compat.RENAMED[__name__], stacklevel=3)
+        return look_up(name)
     except ImportError:
         check_name_clash("discovery")  # some add-ons import it
         raise

@@ -23,8 +23,7 @@ def check_name_clash(*names: str) -> None:
     """
     for name in names:
         marker = MARKER_SUBPACKAGES[name]
-        spec = None if name in sys.modules else importlib.util.find_spec(name)
-        origin = spec.origin if spec else getattr(sys.modules.get(name), "__file__", None)
+        origin = _file_of(name)
         expected = INSTALL_ROOT / name / "__init__.py"
         # False in a zipped or frozen application, and for a daemon that has switched to a user who cannot read it.
         is_on_disk = os.path.exists(expected)
@@ -37,6 +36,14 @@ def check_name_clash(*names: str) -> None:
         else:
             continue
         raise ImportError(f"politics needs its package {name!r}, but {problem}", name=name, path=origin)
+
+
+def _file_of(name: str) -> str | None:
+    """Return the file that a module was imported from, or would be."""
+    if name in sys.modules:
+        return getattr(sys.modules.get(name), "__file__", None)
+    spec = importlib.util.find_spec(name)
+    return spec.origin if spec else None
 
 
 def find_namesakes(directory: str) -> dict[str, Path]:

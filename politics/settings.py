@@ -59,9 +59,16 @@ def service_manager() -> tuple[str, float, int]:
 
     They are "", 0 and 0 if the corresponding variables are not set.
     """
-    numbers = [os.environ.get("WATCHDOG_USEC", ""), os.environ.get("WATCHDOG_PID", "")]
-    microseconds, pid = (int(text) if text.isdecimal() and len(text) < 20 else 0 for text in numbers)
+    microseconds = _read_integer("WATCHDOG_USEC")
+    pid = _read_integer("WATCHDOG_PID")
     return os.environ.get("NOTIFY_SOCKET", ""), microseconds / 1e6, pid
+
+
+def _read_integer(variable: str) -> int:
+    """Return an environment variable's value, or 0 if it is missing, malformed or absurdly large."""
+    text = os.environ.get(variable, "")
+    is_valid = text.isdecimal() and len(text) < 20
+    return int(text) if is_valid else 0
 
 
 if TYPE_CHECKING:

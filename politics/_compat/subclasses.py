@@ -15,6 +15,9 @@ from election.errors import BadPolicy
 SCHEDULE_OPTIONS = ("timezone", "catch_up", "deadline", "jitter")
 """Settings that have no meaning without a schedule."""
 
+_STORE_SETTINGS = ("servers", "store")
+_CRON_FIELD_COUNT = 5
+
 _IGNORED_BECAUSE = {
     "schedule": "it is not a cron expression in a string, so the worker runs every iteration_length seconds",
     "on_error": "it is not 'done', 'retry' or a Retry(...)",
@@ -53,9 +56,12 @@ def is_application_attribute(worker: object, name: str) -> bool:
         return False
     if name in SCHEDULE_OPTIONS:
         return not _has_schedule(worker)
+    if isinstance(value, str):
+        return False
     if name == "schedule" and (isinstance(value, timedelta) or _contains_cron(value)):
-        return not isinstance(value, str) and uses_attribute(type(worker), name)
-    return not isinstance(value, str)
+        # It looks like a schedule of the wrong type, which is an error unless the class itself uses it.
+        return uses_attribute(type(worker), name)
+    return True
 
 
 def is_time_limit(value: object) -> bool:
@@ -80,14 +86,21 @@ def may_be_application_name(worker: object, setting: str, value: object) -> bool
     if not _predates_schedules(worker) or _has_schedule(worker):
         return False
     if setting == "schedule":
-        return not (isinstance(value, str) and _contains_cron(value))
-    has_store = any(getattr(worker, name, None) is not None for name in ("servers", "store"))
-    if setting not in ("servers", "store") or has_store:
+        looks_like_schedule = isinstance(value, str) and _contains_cron(value)
+        return not looks_like_schedule
+    has_store = any(getattr(worker, name, None) is not None for name in _STORE_SETTINGS)
+    if setting not in _STORE_SETTINGS or has_store:
         return True
+    return not _looks_like_store(value)
+
+
+def _looks_like_store(value: object) -> bool:
+    """Return whether this is a URL, or a list of servers that each have a port or an IP address."""
     if isinstance(value, str):
-        return "://" not in value
-    hosts = value if isinstance(value, list | tuple) else []
-    return not hosts or not all(isinstance(host, str) and re.search(r"[.:]\d", host) for host in hosts)
+        return "://" in value
+    if not isinstance(value, list | tuple) or not value:
+        return False
+    return all(isinstance(host, str) and re.search(r"[.:]\d", host) for host in value)
 
 
 def _has_schedule(worker: object) -> bool:
@@ -103,12 +116,16 @@ def _contains_cron(value: object) -> bool:
     if isinstance(value, list | tuple | set | frozenset):
         return any(isinstance(item, str) and _contains_cron(item) for item in value)
     text = value.decode(errors="replace") if isinstance(value, bytes) else value
-    return isinstance(text, str) and (text.startswith("@") or len(text.split()) >= 5)
+    if not isinstance(text, str):
+        return False
+    return text.startswith("@") or len(text.split()) >= _CRON_FIELD_COUNT
 
 
 def uses_attribute(cls: type, name: str) -> bool:
     """Return whether a method that the application defined reads or assigns an attribute called `name`."""
-    members = [member for base in cls.__mro__ if not _is_library_class(base) for member in vars(base).values()]
+    application_classes = [base for base in cls.__mro__ if not _is_library_class(base)]
+    members = [member for base in application_classes for member in vars(base).values()]
+    # `co_names` lists the attributes and globals that a piece of code mentions.
     return any(name in code.co_names for member in members for code in _codes(member))
 
 
@@ -118,13 +135,23 @@ def _is_library_class(cls: type) -> bool:
 
 def _codes(function: object) -> Iterator[CodeType]:
     """Yield the code of a function and its nested functions, except class bodies."""
+    # Unwrap a property, a class method or a static method.
     function = getattr(function, "fget", None) or getattr(function, "__func__", function)
-    codes = [getattr(function, "__code__", None)]
-    for code in codes:
-        if isinstance(code, CodeType):
-            if "__qualname__" not in code.co_names:
-                yield code
-            codes += filter(inspect.iscode, code.co_consts)
+    outermost = getattr(function, "__code__", None)
+    if not isinstance(outermost, CodeType):
+        return
+    pending = [outermost]
+    while pending:
+        code = pending.pop(0)
+        is_class_body = "__qualname__" in code.co_names
+        if not is_class_body:
+            yield code
+        pending += _nested_codes(code)
+
+
+def _nested_codes(code: CodeType) -> list[CodeType]:
+    """Return the code of the functions, classes and comprehensions that are defined directly in `code`."""
+    return [constant for constant in code.co_consts if inspect.iscode(constant)]
 
 
 def calls_super(cls: type, method: str, arguments: int = 0) -> bool:
@@ -133,9 +160,13 @@ def calls_super(cls: type, method: str, arguments: int = 0) -> bool:
     if not inspect.isfunction(function):
         return False
     code = function.__code__
-    required = code.co_argcount - len(function.__defaults__ or ())
-    if required > 1 + arguments or code.co_kwonlyargcount > len(function.__kwdefaults__ or ()):
+    required = code.co_argcount - len(function.__defaults__ or ()) - 1  # without `self`
+    requires_keywords = code.co_kwonlyargcount > len(function.__kwdefaults__ or ())
+    if required > arguments or requires_keywords:
         return False
-    if not any(method in inner.co_names for inner in (code, *filter(inspect.iscode, code.co_consts))):
+    mentions_method = any(method in inner.co_names for inner in (code, *_nested_codes(code)))
+    if not mentions_method:
         return False
-    return "__class__" in code.co_freevars or any(base.__name__ in code.co_names for base in cls.__mro__[1:-1])
+    uses_super = "__class__" in code.co_freevars  # the compiler adds this variable for `super()`
+    bases = cls.__mro__[1:-1]  # without `cls` and `object`
+    return uses_super or any(base.__name__ in code.co_names for base in bases)
