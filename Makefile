@@ -78,7 +78,8 @@ mysql: tools .venv/dev  ## the MySQL tests on MySQL from conda-forge instead of 
 	@MYSQLD=$(CURDIR)/.venv/mysql-$(MYSQL)/bin/mysqld $(BIN)/python $(PYTEST) -k mysql tests/contract tests/integration/politics/jobs
 
 kubernetes: tools .venv/kubernetes $(KUBERNETES_BIN)  ## the Kubernetes store on a real API server from conda-forge: KUBERNETES=1.34
-	@KUBERNETES_BIN=$(KUBERNETES_BIN) $(BIN)/python -m pytest -n 3 --dist loadgroup -k kubernetes tests/kubernetes tests/contract $(ARGS)
+	@KUBERNETES_BIN=$(KUBERNETES_BIN) $(BIN)/python -m pytest -n 3 --dist loadgroup -k kubernetes $(ARGS) \
+		$(or $(TESTS),tests/kubernetes tests/contract tests/hosts/test_operator_view.py::test_one_url_with_a_store_on_each_host_is_a_split)
 
 minimum: tools .venv/minimum  ## a subset of the tests with the lowest supported version of each dependency: TESTS=path
 	@.venv/minimum/bin/python $(PYTEST) $(ARGS) \
