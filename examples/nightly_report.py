@@ -1,8 +1,9 @@
 """A fault-tolerant cron job: several hosts share a nightly report, and it is written once.
 
-    python examples/nightly_report.py --store memcached://cache.example.com    # on every host
-    python examples/nightly_report.py --show                                   # print the reports
-    politics trigger nightly-report --store memcached://cache.example.com      # run it now
+    export POLITICS_STORE=memcached://cache.example.com
+    python examples/nightly_report.py         # on every host
+    python examples/nightly_report.py --show  # print the reports
+    politics trigger nightly-report           # run it now
 
 Three things make it safe:
 

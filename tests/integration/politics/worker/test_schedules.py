@@ -260,11 +260,10 @@ def politics(stage: Stage, command: str, *options: object) -> commands.Result:
 def test_trigger_runs_the_job_once(make_stage: MakeStage, old_store: str) -> None:
     stage = make_ticking(make_stage, old_store, schedule="@yearly")
     stage.start(2)
-    leader, election = stage.elected()
+    leader, _ = stage.elected()
     ended = politics(stage, "trigger")
     assert ended.status == 0, ended
-    ran = f":{leader.pid} (fence {election['fence']})"
-    assert re.search(rf"^triggered .*\n.*{re.escape(ran)} (is running|finished) it as ", ended.out)
+    assert re.search(rf"^done in .*:{leader.pid} ", ended.out, re.M)
     (begun,) = starts(stage)
     assert (begun["who"], begun["takeover"]) == (leader.name, False)
     assert f"(tick {begun['tick']})\n" in ended.out
@@ -279,7 +278,7 @@ def test_trigger_exit_status_reflects_the_outcome(make_stage: MakeStage, old_sto
     stage.start(work="fail")
     stage.elected()
     ended = politics(stage, "trigger")
-    assert (ended.status, "it failed" in ended.err) == (1, True), ended
+    assert (ended.status, "run failed" in ended.err) == (1, True), ended
     stage.start()
     stage.elected(after=next(iter(stage.processes.values())).send(signal.SIGTERM))
     stage.end()

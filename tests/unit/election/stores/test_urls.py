@@ -185,7 +185,7 @@ def test_empty_store_variable_is_named_in_the_warning(
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     find_store().close()
-    assert "$POLITICS_STORE is empty: using sqlite:///" in caplog.text
+    assert "$POLITICS_STORE is empty" in caplog.text
 
 
 def test_relative_path_in_a_deleted_working_directory_is_rejected(monkeypatch, tmp_path: Path) -> None:

@@ -114,6 +114,18 @@ def test_overdue_job_is_logged_with_its_current_line(
     assert output[0].endswith("in perform: self.clock.advance(1000)")
 
 
+def test_run_that_has_only_just_begun_is_not_a_warning(
+    fetch: type[Fetch], fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    worker = fetch(iteration_length=0.5)
+    worker.start()
+    fake_clock.advance(0.9)
+    assert EventKind.SLOT_OVERDUE in [event.kind for event in worker.events]
+    assert "next one is due" not in caplog.text
+    fake_clock.advance(100)
+    assert "next one is due" in caplog.text
+
+
 @pytest.mark.parametrize(("on_error", "then"), [("done", (2, False)), ("retry", (1, True))])
 def test_hung_worker_is_replaced_after_its_time_limit(
     fetch: type[Fetch], two_workers: TwoWorkers, fake_clock: WorkerClock, on_error: str, then: tuple[int, bool]
