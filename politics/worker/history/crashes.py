@@ -28,13 +28,21 @@ from politics.worker.history.runs import (
 
 def shows_unfinished_run(record: Record) -> bool:
     """Return whether the record was written during a run: a slot, a tick, or the time that a lock is held."""
-    if record.state is State.VACANT or is_retired(record) or not 0 < record.at_ms < YEAR_9999_MS:
+    has_valid_time = 0 < record.at_ms < YEAR_9999_MS
+    if record.state is State.VACANT or is_retired(record) or not has_valid_time:
         return False
-    if tick := ticks.read_note(record.note):
+    tick = ticks.read_note(record.note)
+    if tick:
         return tick.work == ticks.RUNNING
-    if slot := slots.read_note(record.note, 0.0, math.inf):
+    slot = _read_slot(record)
+    if slot:
         return not slot.done
     return _is_lock(record) and record.state is State.HELD
+
+
+def _read_slot(record: Record) -> slots.Slot | None:
+    """Return the record's slot, if any. Its end is in Unix seconds on the writer's clock."""
+    return slots.read_note(record.note, received=record.at_ms / 1000, length=math.inf)
 
 
 def _is_lock(record: Record) -> bool:
@@ -45,27 +53,36 @@ def _is_lock(record: Record) -> bool:
 
 def add_unfinished_run(runs: Sequence[RunRecord], record: Record) -> list[RunRecord]:
     """Return the history with the run in a former leader's `record`, unless that leader has recorded it itself."""
-    slot = slots.read_note(record.note, 0.0, math.inf)
+    slot = _read_slot(record)
     tick = ticks.read_note(record.note)
     attempts = read_attempts(record.note)
-    iteration = slot.number if slot else tick.term_tick if tick else None
+    iteration = None  # a lock has none
+    if slot:
+        iteration = slot.number
+    elif tick:
+        iteration = tick.term_tick
+
     in_term = [run for run in runs if (run.fence, run.pid) == (record.fence, record.pid) and called_the_job(run)]
-    if any(run.iteration == iteration and not _is_earlier_call(run, attempts, tick) for run in in_term):
+    is_recorded = any(run.iteration == iteration and not _is_earlier_call(run, attempts, tick) for run in in_term)
+    if is_recorded:
         return list(runs)
-    started_ms = _estimate_start_ms(record, in_term[0] if in_term else None)
+
+    previous = in_term[0] if in_term else None
+    started_ms = _estimate_start_ms(record, previous)
+    error = CRASH_ERROR if record.state is State.HELD else ABANDONED_ERROR
     crashed = RunRecord(
-        to_datetime(started_ms),
-        (record.at_ms - started_ms) / 1000,
-        record.host,
-        record.pid,
-        INTERRUPTED,
-        attempts.number,
-        CRASH_ERROR if record.state is State.HELD else ABANDONED_ERROR,
-        iteration,
-        to_datetime(tick.term_tick) if tick else None,
-        record.fence,
-        _trigger=tick.trigger if tick else "",
+        started=to_datetime(started_ms),
+        seconds=(record.at_ms - started_ms) / 1000,
+        host=record.host,
+        pid=record.pid,
+        outcome=INTERRUPTED,
+        attempt=attempts.number,
+        error=error,
+        iteration=iteration,
+        fence=record.fence,
     )
+    if tick:
+        crashed = replace(crashed, tick=to_datetime(tick.term_tick), _trigger=tick.trigger)
     return _with_earlier_crashes(add_run(runs, crashed), crashed, attempts.crashes)
 
 
@@ -82,25 +99,33 @@ def _is_earlier_call(run: RunRecord, attempts: Attempts, tick: ticks.Tick | None
 
 def _with_earlier_crashes(runs: list[RunRecord], last: RunRecord, crashes: int) -> list[RunRecord]:
     """Add the missing attempts before `last`. A rerun may crash before its process has recorded the previous crash."""
-    known = {run.attempt: run.outcome for run in runs if run.iteration == last.iteration and called_the_job(run)}
-    missing = crashes - sum(outcome == INTERRUPTED for attempt, outcome in known.items() if attempt < last.attempt)
+    outcomes = {run.attempt: run.outcome for run in runs if run.iteration == last.iteration and called_the_job(run)}
+    earlier_outcomes = [outcome for attempt, outcome in outcomes.items() if attempt < last.attempt]
+    missing = crashes - earlier_outcomes.count(INTERRUPTED)
     if missing <= 0 or last not in runs:
         return runs
-    numbers = [attempt for attempt in range(last.attempt - 1, 0, -1) if attempt not in known][:missing]
-    unknown = replace(last, seconds=0.0, host="", pid=None, fence=None, error=CRASH_ERROR)
+    unrecorded = [attempt for attempt in reversed(range(1, last.attempt)) if attempt not in outcomes]
+    template = replace(last, seconds=0.0, host="", pid=None, fence=None, error=CRASH_ERROR)
+    inferred = [replace(template, attempt=attempt) for attempt in unrecorded[:missing]]
     index = runs.index(last) + 1
-    return [*runs[:index], *(replace(unknown, attempt=attempt) for attempt in numbers), *runs[index:]][:MAX_RUNS]
+    history = [*runs[:index], *inferred, *runs[index:]]
+    return history[:MAX_RUNS]
 
 
 def _estimate_start_ms(record: Record, previous: RunRecord | None) -> int:
     """Return the earliest time at which the run can have started. `previous` is the run before it in the same term."""
     lower_bounds = [record.fence]  # the token approximates the election time
-    if tick := ticks.read_note(record.note):
+    tick = ticks.read_note(record.note)
+    if tick:
         lower_bounds.append(tick.at)
     if previous:
         previous_ms = to_unix_ms(previous.started)
         lower_bounds.append(previous_ms + round(previous.seconds * 1000))
-        slot = slots.read_note(record.note, record.at_ms / 1000, math.inf)
-        if slot and (passed := slot.number - (previous.iteration or 0)) > 0:  # slots have equal lengths
-            lower_bounds.append(previous_ms + round((slot.ends * 1000 - previous_ms) * passed / (passed + 1)))
+        slot = _read_slot(record)
+        previous_number = previous.iteration or 0
+        if slot and slot.number > previous_number:
+            # The span from the previous run to the end of this slot consists of equal slots, and this is the last.
+            span_ms = slot.ends * 1000 - previous_ms
+            earlier_slots = slot.number - previous_number
+            lower_bounds.append(previous_ms + round(span_ms * earlier_slots / (earlier_slots + 1)))
     return min(max(lower_bounds), record.at_ms)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from election import Register, StoreUnavailable, look
 from election.clock import wall_ms
 from election.errors import BadRecord
-from election.record import check_name
+from election.record import Record, check_name
 from election.register import with_default_methods
 from politics.settings import find_store
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
@@ -50,9 +50,13 @@ def read_history(register: Register, name: str) -> list[RunRecord]:
     runs = decode_runs(cell.data) if cell else []
     with contextlib.suppress(BadRecord):
         record = look(register, name)
-        if record and wall_ms() - record.at_ms > record.ttl_ms and shows_unfinished_run(record):
+        if record and _has_expired(record) and shows_unfinished_run(record):
             runs = add_unfinished_run(runs, record)
     return [replace(run, group=name) for run in runs]
+
+
+def _has_expired(record: Record) -> bool:
+    return wall_ms() - record.at_ms > record.ttl_ms
 
 
 def has_history(register: Register, name: str) -> bool:
@@ -63,16 +67,21 @@ def has_history(register: Register, name: str) -> bool:
 
 def delete_histories(register: Register, names: Sequence[str]) -> None:
     """Delete the histories of these names. Where that is unsupported (memcached) or not permitted, empty them."""
-    by_server: dict[int, tuple[Register, list[str]]] = {}
+    by_server: dict[int, tuple[Register, list[str]]] = {}  # by `id`, because a store need not be hashable
     for name in names:
         server = register.shard(name)
-        by_server.setdefault(id(server), (server, []))[1].append(history_key(name))
+        _, keys = by_server.setdefault(id(server), (server, []))
+        keys.append(history_key(name))
     for server, keys in by_server.values():
-        found = [
-            (key, version) for key, version in zip(keys, server.versions(keys), strict=True) if version is not None
-        ]
-        with contextlib.suppress(StoreUnavailable):  # e.g. no DELETE privilege; in an outage, the swaps raise too
-            if with_default_methods(server).remove(found) is not None:
-                continue
-        for key, version in found:
-            server.swap(key, b"-", version)
+        _delete_cells(server, keys)
+
+
+def _delete_cells(server: Register, keys: list[str]) -> None:
+    versions = server.versions(keys)
+    found = [(key, version) for key, version in zip(keys, versions, strict=True) if version is not None]
+    with contextlib.suppress(StoreUnavailable):  # e.g. no DELETE privilege; in an outage, the swaps raise too
+        deleted = with_default_methods(server).remove(found)
+        if deleted is not None:
+            return
+    for key, version in found:
+        server.swap(key, b"-", version)  # malformed data reads as an empty history

@@ -50,13 +50,16 @@ class RunRecorder:
 
     def observe(self, view: View, me: str) -> None:
         """Remember the record that the candidate `me` may be about to replace."""
-        if not is_own_takeover(view, me):
-            self._predecessor = view.record if view.record and view.record.holder != me else None
+        if is_own_takeover(view, me):
+            return
+        is_from_other = view.record is not None and view.record.holder != me
+        self._predecessor = view.record if is_from_other else None
 
     @contextlib.contextmanager
     def recording(self, assignment: Assignment) -> Iterator[None]:
         """Collect the run and the skips of the assignment that the block serves, and write them together afterwards."""
-        self._attempt, self._trigger = assignment.attempt, assignment.trigger
+        self._attempt = assignment.attempt
+        self._trigger = assignment.trigger
         predecessor = self._predecessor
         self._predecessor = None
         if predecessor and shows_unfinished_run(predecessor):
@@ -77,16 +80,19 @@ class RunRecorder:
 
     def _to_run(self, event: Event, error: str | None) -> RunRecord:
         tick = datetime.fromisoformat(event.tick) if event.tick else None
-        fields = {"tick": tick, "iteration": to_unix_ms(tick) if tick else event.slot, "fence": event.fence}
+        iteration = to_unix_ms(tick) if tick else event.slot
+        fields = {"tick": tick, "iteration": iteration, "fence": event.fence}
         if event.seconds is not None:
             outcome = _OUTCOME_OF[event.kind]
             run = local_run(self._started_ms, event.seconds, outcome, attempt=self._attempt, error=error, **fields)
             return replace(run, _trigger=self._trigger)
         if event.kind is EventKind.SLOT_FAILED:  # without `seconds`: given up after too many crashes
             return local_run(wall_ms(), 0.0, FAILED, attempt=MAX_CRASHES, error=event.reason, **fields)
-        fields |= {"count": event.count} | ({"iteration": event.slot - 1} if event.slot else {})
+        if event.slot:  # the event of a skip names the slot that follows the skipped ones
+            fields["iteration"] = event.slot - 1
         reason = event.reason or "it was missed"
-        return local_run(wall_ms(), 0.0, SKIPPED, error=SKIP_MESSAGES.get(reason, reason), **fields)
+        explanation = SKIP_MESSAGES.get(reason, reason)
+        return local_run(wall_ms(), 0.0, SKIPPED, error=explanation, count=event.count, **fields)
 
     def _add(self, entry: Entry) -> None:
         self._writer.add(self._name, entry)

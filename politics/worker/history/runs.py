@@ -17,7 +17,11 @@ from politics.worker.cron.schedule import to_datetime
 from politics.worker.slots import first_line
 from politics.worker.triggers import read_trigger
 
-DONE, FAILED, INTERRUPTED, SKIPPED = OUTCOMES = "done", "failed", "interrupted", "skipped"
+DONE = "done"
+FAILED = "failed"
+INTERRUPTED = "interrupted"
+SKIPPED = "skipped"
+OUTCOMES = (DONE, FAILED, INTERRUPTED, SKIPPED)
 # These messages are part of the stored format, so never reword them: a row has no column for the kind of error, and
 # older releases drop any new column when they rewrite the cell.
 CRASH_ERROR = "the process died or stopped responding"
@@ -35,6 +39,7 @@ MAX_DECOMPRESSED_BYTES = 200_000
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _COLUMN_TYPES = (int, int, str, int | None, str, int, str | None, int | None, bool, int | None, int | None)
+"""The types of a row's required columns, which `_from_row` names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +79,10 @@ class RunRecord:
     def to_json(self) -> dict[str, Any]:
         """Return the run as `politics history --json` prints it."""
         fields = {name: getattr(self, name) for name in self.__slots__ if name != "_trigger"}
-        started = self.started.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        return fields | {"started": started, "tick": self.tick and self.tick.isoformat().replace("+00:00", "Z")}
+        fields["started"] = self.started.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        if self.tick:
+            fields["tick"] = self.tick.isoformat().replace("+00:00", "Z")
+        return fields
 
 
 def history_key(name: str) -> str:
@@ -99,23 +106,45 @@ def add_run(runs: Sequence[RunRecord], run: RunRecord) -> list[RunRecord]:
     Runs are ordered by fencing token first, because the hosts' clocks may differ. Consecutive skips with the same
     reason share one entry, so a long pause does not push out the real runs.
     """
-    if run.error == GIVEN_UP_ERROR and (last := next((r for r in runs if r.iteration == run.iteration), None)):
-        if last.error == GIVEN_UP_ERROR:  # a new leader may report it again
-            return list(runs)
-        run = replace(run, attempt=last.attempt)
+    if run.error == GIVEN_UP_ERROR:
+        last = next((stored for stored in runs if stored.iteration == run.iteration), None)
+        if last is not None:
+            if last.error == GIVEN_UP_ERROR:  # a new leader may report it again
+                return list(runs)
+            run = replace(run, attempt=last.attempt)
+
     others = [other for other in runs if not _is_same(other, run)]
     if run.outcome == SKIPPED:
-        if len(others) < len(runs):
+        is_recorded = len(others) < len(runs)
+        if is_recorded:
             return list(runs)
         if others and (others[0].outcome, others[0].error) == (SKIPPED, run.error):
-            earlier = others.pop(0)
-            if (earlier.iteration or 0) > (run.iteration or 0):
+            series = others.pop(0)
+            is_outdated = (series.iteration or 0) > (run.iteration or 0)
+            if is_outdated:
                 return list(runs)
-            run = replace(run, count=run.count and earlier.count and run.count + earlier.count)
-    position = run.fence or 0, run.started
-    older = (index for index, other in enumerate(others) if other.fence and (other.fence, other.started) <= position)
-    others.insert(next(older, len(others)), run)
+            run = replace(run, count=_add_counts(run.count, series.count))
+
+    others.insert(_index_for(run, others), run)
     return others[:MAX_RUNS]
+
+
+def _add_counts(first: int | None, second: int | None) -> int | None:
+    """Return the sum of two counts of skips. If either was not counted, the sum is not either."""
+    if not first:
+        return first
+    if not second:
+        return second
+    return first + second
+
+
+def _index_for(run: RunRecord, runs: Sequence[RunRecord]) -> int:
+    """Return where `run` belongs in a history: before the first entry that has a fencing token and is not newer."""
+    position = (run.fence or 0, run.started)
+    for index, other in enumerate(runs):
+        if other.fence and (other.fence, other.started) <= position:
+            return index
+    return len(runs)
 
 
 def _is_same(stored: RunRecord, run: RunRecord) -> bool:
@@ -132,9 +161,12 @@ def _is_same(stored: RunRecord, run: RunRecord) -> bool:
 def encode_runs(runs: Sequence[RunRecord]) -> bytes:
     """Serialize a history. If its errors make it too large even when compressed, the oldest runs are dropped."""
     rows = [_to_row(run) for run in runs]
-    while len(data := zlib.compress(json.dumps(rows, separators=(",", ":")).encode())) > CELL_SIZES_BYTES[-1]:
+    while True:
+        data = zlib.compress(json.dumps(rows, separators=(",", ":")).encode())
+        for size in CELL_SIZES_BYTES:
+            if len(data) <= size:
+                return data.ljust(size, b"\0")
         rows.pop()
-    return data.ljust(next(size for size in CELL_SIZES_BYTES if size >= len(data)), b"\0")
 
 
 def decode_runs(data: bytes) -> list[RunRecord]:
@@ -143,11 +175,16 @@ def decode_runs(data: bytes) -> list[RunRecord]:
         rows = json.loads(zlib.decompressobj().decompress(data, MAX_DECOMPRESSED_BYTES))
     except (zlib.error, ValueError, RecursionError):
         return []
-    return [run for row in rows[:MAX_RUNS] if (run := _from_row(row))] if isinstance(rows, list) else []
+    if not isinstance(rows, list):
+        return []
+    runs = map(_from_row, rows[:MAX_RUNS])
+    return [run for run in runs if run is not None]
 
 
 def _to_row(run: RunRecord) -> list[object]:
-    error = run.error and first_line(run.error, MAX_ERROR_BYTES)
+    error = run.error
+    if error:
+        error = first_line(error, MAX_ERROR_BYTES)
     times = [to_unix_ms(run.started), round(run.seconds * 1000)]
     identity = [run.iteration, run.tick is not None, run.fence, run.count]
     return [*times, run.host, run.pid, run.outcome, run.attempt, error, *identity, run._trigger]
@@ -158,10 +195,12 @@ def _from_row(row: Any) -> RunRecord | None:
         return None
     try:
         started_ms, ms, host, pid, outcome, attempt, error, iteration, is_tick, fence, count, *extra = row
-        started, tick = to_datetime(started_ms), to_datetime(iteration) if is_tick else None
+        started = to_datetime(started_ms)
+        tick = to_datetime(iteration) if is_tick else None
         run = RunRecord(started, ms / 1000, host, pid, outcome, attempt, error, iteration, tick, fence, count)
     except (ValueError, TypeError, OverflowError, OSError):
         return None
-    if extra and (trigger := read_trigger(extra[0])):
+    trigger = read_trigger(extra[0]) if extra else ""
+    if trigger:
         run = replace(run, _trigger=trigger)
     return run if outcome in OUTCOMES else None

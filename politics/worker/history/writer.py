@@ -68,7 +68,8 @@ class HistoryWriter:
         """Write what is still buffered, waiting for at most `CLOSE_TIMEOUT_SECONDS`."""
         self._closed = True
         self.flush(*tuple(self._buffered))
-        if thread := self._thread:
+        thread = self._thread  # read once, because the thread clears it as it ends
+        if thread:
             with contextlib.suppress(RuntimeError):  # another thread has yet to start it
                 join_thread(thread, CLOSE_TIMEOUT_SECONDS)
         else:  # nothing is due, or no thread could be started
@@ -80,13 +81,15 @@ class HistoryWriter:
                 if not self._due:
                     self._thread = None
                     break
-                del self._due[name := next(iter(self._due))]
+                name = next(iter(self._due))
+                del self._due[name]
                 entries = self._buffered.pop(name, deque())
             try:
                 self._append(name, entries)
             except Exception as exc:  # noqa: BLE001 - a custom store may raise anything
                 with self._lock:
-                    self._buffered[name] = deque([*entries, *self._buffered.get(name, ())], MAX_RUNS)
+                    newer = self._buffered.get(name, ())
+                    self._buffered[name] = deque([*entries, *newer], maxlen=MAX_RUNS)
                 if self._errors.due("error"):
                     log.info("%s: cannot write the run history: %s", name, exc)
         if self._closed and self._owns_register:
@@ -99,10 +102,15 @@ class HistoryWriter:
             cell = server.read(key)
             stored = decode_runs(cell.data) if cell else []
             runs = functools.reduce(_add, entries, stored)
-            if runs == stored or server.swap(key, encode_runs(runs), cell.version if cell else None) is not None:
+            if runs == stored:
+                return
+            version = cell.version if cell else None
+            if server.swap(key, encode_runs(runs), version) is not None:
                 return
         raise StoreUnavailable("other processes keep changing it")
 
 
 def _add(runs: list[RunRecord], entry: Entry) -> list[RunRecord]:
-    return add_unfinished_run(runs, entry) if isinstance(entry, Record) else add_run(runs, entry)
+    if isinstance(entry, Record):
+        return add_unfinished_run(runs, entry)
+    return add_run(runs, entry)
