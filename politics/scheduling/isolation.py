@@ -25,12 +25,18 @@ def must_wait(tick: Tick, running: Collection[Tick], waiting: Iterable[Tick] = (
     # A job that crashes only now and then never becomes a suspect, so nothing at all starts during a last attempt.
     if any(other.attempts.crashes == MAX_CRASHES - 1 for other in running):
         return True
-    if (crashes := _recent_crashes(tick)) < CRASHES_BEFORE_SUSPECT:
+    if not _is_suspect(tick):
         return False
-    # Suspects run one at a time. The fewest crashes go first, or the faulty job could win after every restart.
-    return any(_recent_crashes(other) >= CRASHES_BEFORE_SUSPECT for other in running) or any(
-        CRASHES_BEFORE_SUSPECT <= _recent_crashes(other) < crashes for other in waiting
-    )
+    # Suspects run one at a time.
+    if any(_is_suspect(other) for other in running):
+        return True
+    # The fewest crashes go first, or the faulty job could win after every restart.
+    crashes = _recent_crashes(tick)
+    return any(_is_suspect(other) and _recent_crashes(other) < crashes for other in waiting)
+
+
+def _is_suspect(tick: Tick) -> bool:
+    return _recent_crashes(tick) >= CRASHES_BEFORE_SUSPECT
 
 
 def _recent_crashes(tick: Tick) -> int:

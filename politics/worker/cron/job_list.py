@@ -118,7 +118,8 @@ class JobListWriter:
         key = list_key(self._scheduler)
         cell = server.read(key)
         listed = decode_jobs(cell.data, self._scheduler) if cell else set()
-        wanted = {name for name in listed - self._jobs if not self._is_gone(name)}.union(self._jobs)
+        others = {name for name in listed - self._jobs if not self._is_gone(name)}
+        wanted = others.union(self._jobs)
         if wanted == listed:
             return True
         data = encode_jobs(wanted)
@@ -131,7 +132,8 @@ class JobListWriter:
                 len(wanted),
             )
             return True
-        return server.swap(key, data, cell.version if cell else None) is not None
+        version = cell.version if cell else None
+        return server.swap(key, data, version) is not None
 
     def _is_gone(self, name: str) -> bool:
         """Return whether another process's job was forgotten, or has no record. A live process would restore that."""

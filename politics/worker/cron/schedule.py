@@ -43,6 +43,8 @@ _FOREIGN_SYNTAX = {
     r"^H\b": "Use a fixed minute, and set jitter to spread the load",
 }
 """Pattern for another scheduler's syntax -> what to write instead."""
+_MIN_INTERVAL_SECONDS = 0.1
+_MAX_INTERVAL_SECONDS = 366 * 86400
 _TYPO_SIMILARITY = 0.8
 _WEEKDAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 _SOME_DAY = datetime(2000, 1, 1, tzinfo=UTC)
@@ -96,12 +98,15 @@ class Cron:
         check_length(expression, "schedule")
         timezone = zone_name(timezone)
         self.zone: tzinfo = find_zone(timezone)
-        self._fields = NICKNAMES.get(expression.strip().lower(), expression) if isinstance(expression, str) else ""
+        self._fields = ""  # any other type is rejected below, as an empty expression
+        if isinstance(expression, str):
+            self._fields = NICKNAMES.get(expression.strip().lower(), expression)
         self._text = f"{expression!r} in {timezone}"
         try:
             CronSim(self._fields, _SOME_DAY)
         except CronSimError as exc:
-            if schedule := _before_command(self._fields):  # the command is not quoted: it may contain a password
+            schedule = _before_command(self._fields)
+            if schedule:  # the command is not quoted: it may contain a password
                 raise BadPolicy(f"schedule {schedule!r} is followed by a command, as in a crontab. Remove it") from exc
             raise BadPolicy(f"schedule {expression!r} {_describe_error(self._fields, exc)}") from exc
         try:
@@ -158,8 +163,10 @@ class CronList:
         self._crons = [Cron(text, timezone) for text in expressions if text.strip().lower() != AT_START]
         if not self._crons:
             raise BadPolicy(f"schedule {expressions!r} needs a cron expression, such as '0 3 * * *'")
-        self.zone, self.at_start = self._crons[0].zone, len(self._crons) < len(expressions)
-        self.surprises: Sequence[str] = tuple(dict.fromkeys(text for cron in self._crons for text in cron.surprises))
+        self.zone = self._crons[0].zone
+        self.at_start = len(self._crons) < len(expressions)  # the others are `AT_START`
+        surprises = [text for cron in self._crons for text in cron.surprises]
+        self.surprises: Sequence[str] = tuple(dict.fromkeys(surprises))  # without duplicates
         self._text = f"{list(expressions)!r} in {zone_name(timezone)}"
 
     def after(self, instant: int) -> Iterator[int]:
@@ -192,8 +199,8 @@ class Every:
 
     def __init__(self, seconds: Duration, *, at_start: bool = False, timezone: Zone = "UTC") -> None:
         seconds = total_seconds(seconds, "the interval")
-        right = isinstance(seconds, int | float) and not isinstance(seconds, bool) and 0.1 <= seconds <= 366 * 86400
-        if not right:
+        is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
+        if not (is_number and _MIN_INTERVAL_SECONDS <= seconds <= _MAX_INTERVAL_SECONDS):
             raise BadPolicy(f"An interval must be a number of seconds from 0.1 to a year, not {seconds!r}")
         if not isinstance(at_start, bool):
             raise BadPolicy(f"at_start must be True or False, not {at_start!r}")
@@ -205,7 +212,8 @@ class Every:
 
     def after(self, instant: int) -> Iterator[int]:
         """Yield the instants after this one, in order."""
-        return itertools.count((instant // self._step + 1) * self._step, self._step)
+        first = (instant // self._step + 1) * self._step
+        return itertools.count(first, self._step)
 
     def __str__(self) -> str:
         return self._text
@@ -253,10 +261,12 @@ def find_zone(name: str) -> tzinfo:
         if not known:
             raise BadPolicy(f"Cannot load {name!r}: this host has no time zones. Run: pip install tzdata") from exc
         suggestion = _suggest_zone(str(name), known)
-        hint = f": did you mean {suggestion!r}?" if suggestion else ". Use a region and a city, as in 'Europe/Berlin'"
-        if not suggestion and "US/Pacific" not in known:  # Debian and Ubuntu package the legacy names separately
+        if suggestion:
+            raise BadPolicy(f"Unknown time zone {name!r}: did you mean {suggestion!r}?") from exc
+        hint = "Use a region and a city, as in 'Europe/Berlin'"
+        if "US/Pacific" not in known:  # Debian and Ubuntu package the legacy names separately
             hint += " (for legacy names such as US/Pacific: pip install tzdata)"
-        raise BadPolicy(f"Unknown time zone {name!r}{hint}") from exc
+        raise BadPolicy(f"Unknown time zone {name!r}. {hint}") from exc
 
 
 def _suggest_zone(name: str, known: set[str]) -> str | None:
@@ -269,16 +279,20 @@ def _suggest_zone(name: str, known: set[str]) -> str | None:
     def similarity(one: str, other: str) -> float:
         return difflib.SequenceMatcher(None, one, other).ratio()
 
-    if re.search(r"\d", name) or len(name) > 2 * max(map(len, known)):
+    is_too_long = len(name) > 2 * max(map(len, known))
+    if is_too_long or re.search(r"\d", name):
         return None
     typed = name.strip().casefold().replace(" ", "_").split("/")
     scores = {}
-    for zone in sorted(known, key=lambda zone: (len(zone), zone)):
+    for zone in sorted(known, key=lambda zone: (len(zone), zone)):  # the shortest name wins a tie
         parts = zone.casefold().split("/")
-        if len(typed) == 1:
-            scores[zone] = float(typed[0] == parts[-1] and (zone == "UTC" or len(parts) > 1))
-        else:
+        lacks_region = len(parts) == 1 and zone != "UTC"
+        if len(typed) > 1:
             scores[zone] = min(similarity(typed[0], parts[0]), similarity(typed[-1], parts[-1]))
+        elif typed[0] == parts[-1] and not lacks_region:  # a city on its own must match exactly
+            scores[zone] = 1.0
+        else:
+            scores[zone] = 0.0
     best = max(scores, key=scores.__getitem__)
     return best if scores[best] > _TYPO_SIMILARITY else None
 
@@ -291,7 +305,8 @@ def to_datetime(instant: int) -> datetime:
 def _before_command(line: str) -> str:
     """Return the schedule of a crontab line that includes its command, or "" if `line` is not such a line."""
     parts = line.split()
-    count = 1 if parts and parts[0].lower() in NICKNAMES else 5
+    is_nickname = bool(parts) and parts[0].lower() in NICKNAMES
+    count = 1 if is_nickname else 5
     schedule = " ".join(parts[:count])
     rest = parts[count:]
     weekday_or_year = rf"(?:[\d*?,/#L-]|{'|'.join(_WEEKDAYS)})+"
@@ -302,7 +317,10 @@ def _before_command(line: str) -> str:
     except CronSimError:
         return ""
     # With six fields, the last one may also be a misspelled weekday after a seconds field.
-    return "" if count == 5 and len(rest) == 1 and rest[0].upper().startswith(_WEEKDAYS) else schedule
+    has_six_fields = not is_nickname and len(rest) == 1
+    if has_six_fields and rest[0].upper().startswith(_WEEKDAYS):
+        return ""
+    return schedule
 
 
 def _describe_error(fields: str, exc: CronSimError) -> str:
@@ -322,15 +340,23 @@ def _describe_error(fields: str, exc: CronSimError) -> str:
     if len(parts) not in (5, 6):
         return f"has {len(parts)} fields. Use five (minute hour day month weekday), or six with seconds first"
     # cronsim has one exception class, and names the invalid field only in its text.
-    six = " (it has six fields, so the first one is seconds; there is no year field)"
-    note = six if len(parts) == 6 and str(exc) != "Bad second" else ""
+    error = str(exc)
+    if error != "Bad month" and _is_valid_in_some_month(parts):
+        return "never fires: none of its months has such a day"
+    description = _describe_field_error(error)
+    if len(parts) == 6 and error != "Bad second":
+        description += " (it has six fields, so the first one is seconds; there is no year field)"
+    return description
+
+
+def _is_valid_in_some_month(parts: list[str]) -> bool:
+    """Return whether an expression is valid once its month is `*`. cronsim reports 30 February as a bad day."""
+    *before_month, _month, weekday = parts
     try:
-        CronSim(" ".join([*parts[:-2], "*", parts[-1]]), _SOME_DAY)
+        CronSim(" ".join([*before_month, "*", weekday]), _SOME_DAY)
     except CronSimError:
-        return _describe_field_error(str(exc)) + note
-    if str(exc) == "Bad month":
-        return _describe_field_error(str(exc)) + note
-    return "never fires: none of its months has such a day"
+        return False
+    return True
 
 
 def _describe_field_error(error: str) -> str:

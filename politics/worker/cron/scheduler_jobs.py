@@ -42,11 +42,14 @@ def _is_job_of(register: Register, lease: str, scheduler: str) -> bool:
         record = look(register, lease)
     except BadRecord:
         return False
-    tick = read_note(record.note) if record and not is_retired(record) else None
+    if record is None or is_retired(record):
+        return False
+    tick = read_note(record.note)
     if tick is None:
         return False
     if tick.owner:
         return tick.owner == len(scheduler)
-    # The record names no owner, as with `announce=False`.
-    others = [lease[:end] for end in range(1, len(lease)) if lease[end] == "/" and end != len(scheduler)]
+    # The record names no owner, as with `announce=False`. The job is ours unless another possible owner lists it.
+    possible_owners = [lease[:end] for end in range(1, len(lease)) if lease[end] == "/"]
+    others = [owner for owner in possible_owners if owner != scheduler]
     return not any(lease in read_job_list(register, other) for other in others)
