@@ -74,25 +74,24 @@ class FakeTerm(Term):
             raise BadPolicy(f"tick must be a datetime with a time zone, such as tzinfo=UTC, not {tick!r}")
         check_number(attempt, "attempt", minimum=1, integer=True)
         check_number(fence, "fence", minimum=0, integer=True)
-        tick_ms = None if tick is None else (tick - EPOCH) // timedelta(milliseconds=1)
-        number = next(value for value in (iteration, tick_ms, 1) if value is not None)
-        event_fields: dict[str, int | str]
-        if tick_ms is None:
-            label = f"iteration {number}"
-            event_fields = {"slot": number}
+        if takeover is None:
+            takeover = attempt > 1
+        if tick is None:
+            number = 1 if iteration is None else iteration
+            assignment = Assignment(number, f"iteration {number}", {"slot": number}, takeover=takeover, attempt=attempt)
         else:
+            tick_ms = (tick - EPOCH) // timedelta(milliseconds=1)
+            number = tick_ms if iteration is None else iteration
             instant = format_instant(tick_ms)
-            label = f"tick {instant}"
-            event_fields = {"tick": instant}
-        assignment = Assignment(
-            number,
-            label,
-            event_fields,
-            takeover=attempt > 1 if takeover is None else takeover,
-            tick=tick and tick.astimezone(UTC),
-            attempt=attempt,
-            zone=tick.tzinfo if tick and tick.tzinfo else UTC,
-        )
+            assignment = Assignment(
+                number,
+                f"tick {instant}",
+                {"tick": instant},
+                takeover=takeover,
+                tick=tick.astimezone(UTC),
+                attempt=attempt,
+                zone=tick.tzinfo or UTC,
+            )
         self._fake_lease = FakeLease(name, fence)
         super().__init__(self._fake_lease, assignment)
 

@@ -52,12 +52,14 @@ class Lull:
     @property
     def lead_in(self) -> float:
         """The seconds that must be left after a jump: the workers sleep for a period, wake up, and see a renewal."""
-        return self.period + CLOCK_CHECK_SECONDS + self.period / 3
+        renewal_interval = self.period / 3
+        return self.period + CLOCK_CHECK_SECONDS + renewal_interval
 
     @property
     def skippable(self) -> float:
         """The seconds to jump. It is not positive if the lull is too short."""
-        return (self.seconds - self.lead_in) // self.period * self.period
+        whole_periods = (self.seconds - self.lead_in) // self.period
+        return whole_periods * self.period
 
 
 class Contents(NamedTuple):
@@ -147,7 +149,8 @@ class IdleTime:
 
 def _common_period(ttls: list[float]) -> int:
     """Return the least whole number of seconds that is a multiple of every TTL. A leader wakes up once a second."""
-    return math.lcm(1000, *(round(ttl * 1000) for ttl in ttls)) // 1000
+    ttls_ms = [round(ttl * 1000) for ttl in ttls]
+    return math.lcm(1000, *ttls_ms) // 1000
 
 
 def _read_contents(store: FaultyStore) -> Contents:
@@ -160,7 +163,8 @@ def _read_contents(store: FaultyStore) -> Contents:
             cells[name] = cell.data
         else:
             cells[name] = (record.fence, record.state, record.note, record.orders)
-            has_leader |= record.state is State.HELD
+            if record.state is State.HELD:
+                has_leader = True
     return Contents(cells, has_leader)
 
 

@@ -33,10 +33,13 @@ class ClockSelector(selectors.DefaultSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         self.wakeup.clear()
-        ready = super().select(None if self.pending_calls and timeout != 0 else 0)
+        awaits_executor = self.pending_calls > 0 and timeout != 0
+        real_timeout = None if awaits_executor else 0  # the executor's thread wakes the loop when it is done
+        ready = super().select(real_timeout)
         if ready or timeout == 0:
             return ready
-        self._clock.wait(self.wakeup, math.inf if timeout is None else timeout)
+        seconds = math.inf if timeout is None else timeout
+        self._clock.wait(self.wakeup, seconds)
         return super().select(0)
 
 

@@ -58,15 +58,18 @@ class WorkerStore(FaultyStore):
 
     def cut(self, *workers: Daemon) -> None:
         """Make the store unreachable for these workers, or for all workers if none is given."""
-        self._down |= not workers
+        if not workers:
+            self._down = True
         self._partitioned |= set(map(id, workers))
 
     def heal(self) -> None:
         """Make the store reachable for all workers again."""
-        self._down, self._partitioned = False, set()
+        self._down = False
+        self._partitioned = set()
 
     def _raise_if_cut(self, _method: str) -> None:
-        if self._down or id(getattr(threading.current_thread(), "owner", None)) in self._partitioned:
+        worker_id = id(getattr(threading.current_thread(), "owner", None))  # see `TurnThread`
+        if self._down or worker_id in self._partitioned:
             raise StoreUnavailable("The test has cut the connection to the store")
 
     def _has_faults(self) -> bool:
@@ -168,13 +171,12 @@ class Rehearsal:
         self._patches.callback(random.setstate, random.getstate())
         random.seed(0)
         self._patches.enter_context(override_machine(RehearsalMachine(self.clock, self.store), applies=self._applies))
-        self._patches.enter_context(
-            patch.object(SharedLifeCycle, "network", staticmethod(functools.partial(InProcessNetwork, {}, self.clock)))
-        )
+        peers: dict[str, InProcessNetwork] = {}
+        new_network = functools.partial(InProcessNetwork, peers, self.clock)
+        self._patches.enter_context(patch.object(SharedLifeCycle, "network", staticmethod(new_network)))
         for worker_class in (GroupWorker, ShardWorker, Scheduler):
-            self._patches.enter_context(
-                patch.object(worker_class, "_start_life_cycle", self._controlled(worker_class._start_life_cycle))
-            )
+            start = self._controlled(worker_class._start_life_cycle)
+            self._patches.enter_context(patch.object(worker_class, "_start_life_cycle", start))
         self._patches.enter_context(patch.object(JobSupervisor, "call", self._noting_errors(JobSupervisor.call)))
         return self
 
@@ -213,11 +215,9 @@ class Rehearsal:
         """Wrap a worker class's `_start_life_cycle`."""
 
         def controlled(worker: Any, *args: Any, **options: Any) -> Any:
-            return (
-                self._start_controlled(start, worker, *args, **options)
-                if self._applies()
-                else start(worker, *args, **options)
-            )
+            if self._applies():
+                return self._start_controlled(start, worker, *args, **options)
+            return start(worker, *args, **options)
 
         return controlled
 
@@ -237,8 +237,10 @@ class Rehearsal:
         """
         if foreground:
             raise RuntimeError(f"{worker!r} would block until a signal arrives. In a test, call start()")
+        # A worker has opened its store already. A scheduler has only its setting, which may be a URL or None.
         register = getattr(worker, "_politics_register", getattr(worker, "_politics_store", None))
-        if register and not isinstance(register, str) and getattr(register, "store", None) is not self.store:
+        is_open = register and not isinstance(register, str)
+        if is_open and getattr(register, "store", None) is not self.store:
             raise BadStoreURL(f"{worker!r} has a real store. Create it inside the test, without a custom Register")
         self.clock.starting = worker
         worker.announce = False

@@ -60,8 +60,10 @@ class TurnThread(threading.Thread):
         self.clock = clock
         self.owner: object = current.owner if isinstance(current, TurnThread) else clock.starting
         """The worker that the thread belongs to."""
-        self.event, self.until = threading.Event(), clock.now()
-        """The event that the thread is waiting for, and the deadline of that wait."""
+        self.event = threading.Event()
+        """The event that the thread is waiting for."""
+        self.until = clock.now()
+        """The deadline of that wait."""
         self._turn = Baton()
         self._yielded = Baton()
         self._exited = threading.Event()
@@ -85,7 +87,8 @@ class TurnThread(threading.Thread):
 
     def join(self, timeout: float | None = None) -> None:
         """Advance the clock until the thread exits, for at most `timeout` seconds."""
-        self.clock.wait(self._exited, math.inf if timeout is None else timeout)
+        seconds = math.inf if timeout is None else timeout
+        self.clock.wait(self._exited, seconds)
 
     def due(self) -> float:
         """Return the time at which the thread can continue."""
@@ -145,7 +148,8 @@ class WorkerClock(FakeClock):
         self.job_error: BaseException | None = None
         """The first exception of a job that `advance` has yet to raise."""
         self.closed = False
-        self._test_thread, self._started_at = threading.current_thread(), self.now()
+        self._test_thread = threading.current_thread()
+        self._started_at = self.now()
         self._paused: dict[int, object] = {}
         self._new_skipper: Callable[[float], Callable[[], None]] | None = None
         """Given the end of a `fast_forward`, returns the function that skips its idle time. A `Rehearsal` sets it."""
@@ -235,8 +239,10 @@ class WorkerClock(FakeClock):
 
     def resume(self, *workers: object) -> None:
         """Unfreeze these workers, or all workers if none is given. They continue when the clock next advances."""
-        for worker_id in [id(worker) for worker in workers] or list(self._paused):
-            self._paused.pop(worker_id, None)
+        if not workers:
+            self._paused.clear()
+        for worker in workers:
+            self._paused.pop(id(worker), None)
 
     def wait(self, event: threading.Event, seconds: Duration) -> bool:
         """Advance the clock until `event` is set, for at most `seconds`. Return whether it is set."""
@@ -244,7 +250,10 @@ class WorkerClock(FakeClock):
         current = threading.current_thread()
         until = self.now() + max(MIN_WAIT_SECONDS, seconds)
         if current is self._test_thread:
-            while not event.is_set() and (thread := self._advance_to_next_thread(until)):
+            while not event.is_set():
+                thread = self._advance_to_next_thread(until)
+                if thread is None:
+                    break
                 thread.take_turn()
         elif not isinstance(current, TurnThread):
             event.wait(min(seconds, threading.TIMEOUT_MAX))  # threads started by user code wait in real time
@@ -254,7 +263,7 @@ class WorkerClock(FakeClock):
                 current.until = until
                 self.waiting.append(current)
                 current.end_turn()
-            if self.closed:
+            if self.closed:  # already, or during the wait
                 raise SystemExit("the test is over")
         return event.is_set()
 
