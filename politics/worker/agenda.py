@@ -39,7 +39,10 @@ NEW_OR_LOST = "first start on this store, or since it was reset"
 
 @dataclass(frozen=True, slots=True)
 class SkippedWork:
-    """Iterations that will not run: a log message, and the fields of their event (None if there is no event)."""
+    """Iterations that will not run: a log message, and the fields of their event (None if there is no event).
+
+    The `slot` of a skip's event is the one that follows the skipped slots.
+    """
 
     text: str
     event_fields: Mapping[str, Any] | None = None
@@ -223,7 +226,7 @@ class SlotAgenda:
             dropped = dropped_retry(label, known.attempts, turn.slot.attempts)
             if canceled and (dropped or known.number in turn.given_up):
                 # Report the cancel as the reason, instead of the dropped retry or rerun.
-                dropped = (SkippedWork.canceled(label, {"slot": known.number + 1}),)
+                dropped = (SkippedWork.canceled(label, {"slot": known.number + 1}),)  # see `SkippedWork`
                 turn = replace(turn, given_up=tuple(number for number in turn.given_up if number != known.number))
             dropped += repeated_interruptions(known.failures, turn.slot.failures)
 
@@ -318,9 +321,8 @@ def _slot_assignment(
         skipped.append(SkippedWork(f"skipping missed {missed}", {"slot": number, "count": turn.skipped}))
     if paused:
         reason = "the group is paused"
-        skipped.append(
-            SkippedWork(f"skipping iteration {number}: {reason}", {"slot": number + 1, "count": 1, "reason": reason})
-        )
+        fields = {"slot": number + 1, "count": 1, "reason": reason}
+        skipped.append(SkippedWork(f"skipping iteration {number}: {reason}", fields))
     return Assignment(
         number=number,
         label=f"iteration {number}",

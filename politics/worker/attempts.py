@@ -101,7 +101,8 @@ def explain_mismatch(policy: Retry, error: BaseException) -> str:
 def _restore_retry(retry: Retry, state: Sequence[object]) -> None:
     """Unpickle a `Retry`. The fields that a pickle lacks get their defaults."""
     for index, field in enumerate(fields(Retry)):
-        object.__setattr__(retry, field.name, state[index] if index < len(state) else field.default)
+        value = state[index] if index < len(state) else field.default
+        object.__setattr__(retry, field.name, value)
 
 
 Retry.__setstate__ = _restore_retry  # type: ignore[attr-defined]  # before Python 3.11.4, `dataclass` replaces a method

@@ -129,11 +129,12 @@ class TokenLifeCycle(LeaseLifeCycle):
         self._head_start = 0.0
         self._recorder = RunRecorder(worker.group, history)
         self.call_when_finished(history.close)
+        retry = False if self.delegates_work else read_on_error(worker.on_error)
         self._runner = IterationRunner(
             WorkExecutor(worker.group, work, self._supervisor, on_event, recorder=self._recorder),
             agenda,
             clock,
-            retry=False if self.delegates_work else read_on_error(worker.on_error),
+            retry=retry,
             limit=limit,
             rng=rng,
             explain_overrun=self._explain_overrun,
@@ -228,9 +229,10 @@ class TokenLifeCycle(LeaseLifeCycle):
             if self._health.hook_error and assignment.run and self._agenda.keeps_lease:
                 break  # only a new term calls `on_elected` again
             # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.
-            failures = self._health.failures
-            if failures > earlier_failures and should_yield(failures, rivals=self._rivals.seen or self._has_peers()):
-                return True
+            if self._health.failures > earlier_failures:
+                has_rivals = self._rivals.seen or self._has_peers()
+                if should_yield(self._health.failures, rivals=has_rivals):
+                    return True
             is_leading = self._runner.wait_for_next(lease, unless=self._check_orders)
             if not (is_leading and self._stays_leader(lease)):
                 break

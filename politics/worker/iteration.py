@@ -153,9 +153,11 @@ class IterationRunner:
             assert assignment.run_id is not None
             mark_still_running(lease, assignment.run_id, lambda: self.record(lease, assignment))
         settled = False
-        if ended and self.record(lease, ended) and done:
-            self._begin(lease, ended)  # reports the ticks that the run has overrun
-            settled = True
+        if ended:
+            is_recorded = self.record(lease, ended)
+            settled = is_recorded and done
+            if settled:
+                self._begin(lease, ended)  # reports the ticks that the run has overrun
         self._last_result = RunResult(done, outcome.is_failure, settled)
         return self._last_result._replace(fatal=outcome.fatal or self._executor.hook_exit)
 
@@ -199,7 +201,9 @@ class IterationRunner:
         """Wait until the next assignment is due or triggered, or `unless` holds. Return False if leadership ended."""
         while not (self._agenda.is_triggered(lease.orders) or unless(lease)):
             seconds = self._agenda.seconds_until_next()
-            if lease.lost.wait(min(seconds, COMMAND_CHECK_SECONDS)) or seconds <= COMMAND_CHECK_SECONDS:
+            is_lost = lease.lost.wait(min(seconds, COMMAND_CHECK_SECONDS))
+            is_due = seconds <= COMMAND_CHECK_SECONDS
+            if is_lost or is_due:
                 break
         return not lease.lost.is_set()
 
@@ -226,8 +230,11 @@ class IterationRunner:
     def _report_skipped(self, lease: LeaseTerm, skipped: tuple[SkippedWork, ...]) -> None:
         for skip in skipped:
             kind = EventKind.SLOT_FAILED if skip.failed else EventKind.SLOTS_SKIPPED
-            fields = self._executor.emit(kind, lease.fence, skip.event_fields) if skip.event_fields else None
-            log.log(logging.ERROR if skip.failed else logging.WARNING, "%s: %s", self._group, skip.text, extra=fields)
+            level = logging.ERROR if skip.failed else logging.WARNING
+            fields = None
+            if skip.event_fields:
+                fields = self._executor.emit(kind, lease.fence, skip.event_fields)
+            log.log(level, "%s: %s", self._group, skip.text, extra=fields)
 
 
 def write_metadata(lease: LeaseTerm, note: Note, label: str, clock: Clock, rng: Callable[[], float]) -> bool:
@@ -246,7 +253,7 @@ def write_metadata(lease: LeaseTerm, note: Note, label: str, clock: Clock, rng: 
     except LeadershipLost:
         return False
     except (StoreUnavailable, BadRecord) as exc:
-        first_error = [exc]
+        first_error = [exc]  # a list, so that `write` can take it out
 
     def write() -> None:
         if first_error:

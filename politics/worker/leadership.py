@@ -38,7 +38,10 @@ def read_leader(register: Register, name: str, candidate: Candidate | None, cloc
         return None
     if candidate:
         view = candidate.view
-        alive = not view.record or view.record.key != record.key or clock.now() < view.free_at(candidate.policy)
+        has_changed = not view.record or view.record.key != record.key
+        alive = has_changed or clock.now() < view.free_at(candidate.policy)
     else:
         alive = seems_held(View(), View(record), wall_ms())
-    return Leader(record.holder, record.host, record.pid, record.fence, record.note) if alive else None
+    if not alive:
+        return None
+    return Leader(record.holder, record.host, record.pid, record.fence, record.note)

@@ -38,7 +38,10 @@ class Preference:
             StoreUnavailable: the store is unreachable.
         """
         record = candidate.view.record
-        if record and self.wants_to_bid(candidate) and candidate.add_order(BID, [self._standing.rank, record.fence]):
+        if record is None or not self.wants_to_bid(candidate):
+            return
+        is_written = candidate.add_order(BID, [self._standing.rank, record.fence])
+        if is_written:
             self._bid_fence = record.fence
 
     def delay(self, record: Record | None, backoff: float, *, poll: float, longest: float) -> float:

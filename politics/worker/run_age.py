@@ -25,4 +25,6 @@ def run_age_note(started: float, now: float) -> dict[str, Any]:
 def read_run_age(note: Mapping[str, Any]) -> int | None:
     """Return the run's age in seconds when the record was written; None if it is not recorded."""
     age = note.get(RUN_AGE)
-    return age if type(age) is int and 0 <= age < FAR_MS // 1000 else None
+    if type(age) is int and 0 <= age < FAR_MS // 1000:
+        return age
+    return None

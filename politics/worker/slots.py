@@ -146,7 +146,8 @@ class Slot:
     def note(self, now: float) -> dict[str, Any]:
         """Return the metadata to store at `now`."""
         left_ms = round((self.ends - now) * 1000)
-        note = {"slot": self.number, "work": DONE if self.done else RUNNING, "left_ms": left_ms}
+        work = DONE if self.done else RUNNING
+        note = {"slot": self.number, "work": work, "left_ms": left_ms}
         return note | self.failures.note() | self.attempts.note() | success_note(self.succeeded)
 
 
@@ -184,7 +185,8 @@ def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot |
         return None
     if not 0 <= number <= MAX_SLOT_NUMBER or abs(left_ms) > MAX_SLOT_NUMBER:  # forged, and may overflow a float
         return None
-    ends = received + min(max(left_ms, -FAR_MS) / 1000, length)
+    left_seconds = max(left_ms, -FAR_MS) / 1000
+    ends = received + min(left_seconds, length)
     return Slot(number, ends, work == DONE, read_failures(note), read_attempts(note), read_success(note))
 
 
@@ -286,6 +288,7 @@ def may_be_lost(known: bool, view: View, policy: LeasePolicy, now: float) -> boo
     """
     if view.record is not None and view.record.state is not State.VACANT:
         return False
+    # Had the store vouched for its memory, the candidate would have taken the vacant record earlier than this.
     waited = view.record is not None and now > view.free_at(policy) - policy.poll
     return waited or known
 

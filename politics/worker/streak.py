@@ -62,8 +62,9 @@ class FailureStreak:
 
     def end(self, outcome: Outcome) -> None:
         """Count how a call ended. A return ends the streak, unless the job has just called `fail` itself."""
+        is_recovering = self._recovers_at < math.inf  # from `start` until `fail`
         match outcome.ending:
-            case Ending.DONE if self._recovers_at < math.inf:
+            case Ending.DONE if is_recovering:
                 self.clear()
             case Ending.FAILED | Ending.EXITED | Ending.CANNOT_RUN | Ending.OTHER_LEASE_LOST:
                 self.fail(outcome.summary)

@@ -48,8 +48,10 @@ class Term:
         self.tick = assignment.tick
         """The scheduled time in UTC, or None without a schedule. For the local date, use `local_tick`."""
         self._zone = assignment.zone
-        self.event_fields, self.label = assignment.event_fields, assignment.label
-        """The fields that identify this iteration in events, and its name in logs."""
+        self.event_fields = assignment.event_fields
+        """The fields that identify this iteration in events."""
+        self.label = assignment.label
+        """The iteration's name in logs."""
         self.takeover = assignment.takeover
         """Whether a previous leader may have started this iteration.
 

@@ -43,7 +43,8 @@ class TermLog:
         self._leader = None
         event = Event(EventKind.ELECTED, self._group, term.fence, **term.event_fields)
         message = f"elected leader (fence {term.fence}, {term.label})"
-        log.log(logging.DEBUG if is_routine else logging.INFO, "%s: %s", self._group, message, extra=event.fields)
+        level = logging.DEBUG if is_routine else logging.INFO
+        log.log(level, "%s: %s", self._group, message, extra=event.fields)
         print_if_no_logging(life_cycle, message)
 
     def ended(self, term: Term, seconds: float, reason: str, *, is_routine: bool) -> None:
@@ -81,8 +82,8 @@ class TermLog:
         theirs = "tick" if ours == "slot" else "slot"
         if theirs in record.note and not self._has_warned_of_unit:
             self._has_warned_of_unit = True
-            log.warning(
+            message = (
                 "%s: the leader on %s (process %d) uses %s, but this worker uses %s. This is normal during an upgrade. "
-                "If they are different applications, give them different groups, or they will take each other's turns",
-                *(self._group, record.host, record.pid, _SETTING_OF_UNIT[theirs], _SETTING_OF_UNIT[ours]),
+                "If they are different applications, give them different groups, or they will take each other's turns"
             )
+            log.warning(message, self._group, record.host, record.pid, _SETTING_OF_UNIT[theirs], _SETTING_OF_UNIT[ours])
