@@ -10,8 +10,6 @@ from election.stores import address_of, is_network_store
 
 log = logging.getLogger("election")
 
-DEFAULT_STORE_LIMIT = "using a local file, for this user on this host only"
-
 
 @dataclass(frozen=True, slots=True)
 class Notices:
@@ -55,7 +53,8 @@ def explain_default_store() -> str:
 
 def default_store_notice() -> str:
     """Return the notice about the default store, for the log and for commands."""
-    return f"{explain_default_store()}: {DEFAULT_STORE_LIMIT}. Set $POLITICS_STORE to share a store"
+    reason = explain_default_store()
+    return f"{reason}: using a local file, for this user on this host only. Set $POLITICS_STORE to share a store"
 
 
 def log_default_store() -> None:

@@ -6,7 +6,6 @@ import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from election.stores.notices import DEFAULT_STORE_LIMIT
 from politics.peers.peer import Peer, describe_differing_jobs, disagreements, distinct_stores, have_one_url
 from politics.peers.rivals import rivals_among
 from politics.peers.timing import REMEDIES
@@ -235,4 +234,5 @@ def check_store_choice(kind: str, named: bool) -> Iterator[Finding]:
     if kind == "memory":
         yield danger("store", "memory:// is private to each process, so each process leads", "use it in tests only")
     elif not named:
-        yield advice("store", f"no store is configured: {DEFAULT_STORE_LIMIT}", "set $POLITICS_STORE to share a store")
+        text = "no store is configured: using a local file, for this user on this host only"
+        yield advice("store", text, "set $POLITICS_STORE to share a store")

@@ -319,11 +319,11 @@ def test_documented_crontab_line_runs_once_and_is_quiet_elsewhere(locks: Locks, 
         (locks.directory / name).write_text("#!/bin/sh\necho reported\n")
         (locks.directory / name).chmod(0o700)
     line = line.replace("/srv/venv/bin", str(POLITICS.parent)).replace("/srv", str(locks.directory))
-    assert "example.com" not in line, "the test must not ask the server of the example"
+    line = re.sub(r"--servers \S+", f"--store {locks.url}", line)
+    assert locks.url in line, "the test must not ask the server of the example"
     outcome = []
     for host in ("first", "second"):
         variables = {"HOME": f"/{host}", "PATH": f"{POLITICS.parent}:{locks.directory}:/usr/bin:/bin"}
-        variables["POLITICS_STORE"] = locks.url
         done = subprocess.run(["/bin/sh", "-c", line], env=variables, capture_output=True, text=True, timeout=DEADLINE)
         outcome.append((done.returncode, done.stdout, done.stderr))
     assert outcome == [(0, "reported\n", ""), (77, "", "")]
