@@ -21,6 +21,7 @@ from tenacity import retry_if_result
 from election.clock import Clock, SystemClock, wall_ms
 from election.errors import BadPolicy, BadRecord
 from election.record import (
+    MAX_HOST_LENGTH,
     Record,
     State,
     check_name,
@@ -51,7 +52,7 @@ class LeaseCell:
         self.name = name
         self.id = os.urandom(RANDOM_ID_BYTES).hex() + own_tag()  # the tag lets reports tell that the process is gone
         self._writes = itertools.count(1)
-        self._host = socket.gethostname()[:64]
+        self._host = socket.gethostname()[:MAX_HOST_LENGTH]
         self._pid = os.getpid()
         self._known_orders: Mapping[str, Any] = {}
 
@@ -233,13 +234,15 @@ def forget(register: Register, name: str, *, newer: bool = False, clock: Clock |
     shard = with_default_methods(register.shard(check_name(name)))
 
     def attempt() -> tuple[bool, Record | None]:
+        """Return whether the outcome is settled, and the result."""
         cell = shard.read(name)
         if cell is None or is_usable(name, cell.data):
             return True, None
         if not newer:
             reject_newer_format(name, cell.data)
         vacant = LeaseCell(shard, name).forgotten(find_fence(cell.data, wall_ms()), cell.version)
-        return shard.swap(name, vacant.encode(), cell.version) is not None, vacant
+        written = shard.swap(name, vacant.encode(), cell.version) is not None
+        return written, vacant
 
     return retry_until_settled(attempt, clock)
 
@@ -326,6 +329,7 @@ def _rewrite(
     shard = with_default_methods(register.shard(check_name(name)))
 
     def attempt() -> tuple[bool, Record | None]:
+        """Return whether the outcome is settled, and the result."""
         cell = shard.read(name)
         if cell is None:
             return True, None
@@ -336,7 +340,8 @@ def _rewrite(
             data = replace(decode(name, cell.data), asked=changed.asked, orders=changed.orders).encode()
         except BadPolicy as exc:
             raise BadRecord(f"Cannot rewrite the record of lease {name!r}: {exc}") from exc
-        return shard.swap(name, data, cell.version) is not None, changed
+        written = shard.swap(name, data, cell.version) is not None
+        return written, changed
 
     return retry_until_settled(attempt, clock)
 
@@ -350,4 +355,5 @@ def retry_until_settled(work: Callable[[], tuple[bool, T]], clock: Clock | None)
         retry=retry_if_result(lambda outcome: not outcome[0]),
         wake=threading.Event(),
     )
-    return retry(work)[1]
+    _settled, result = retry(work)
+    return result

@@ -45,20 +45,25 @@ class SystemClock:
 
     def now(self) -> float:
         """Return the seconds since boot, including time spent suspended."""
-        if active_overrides and (fake := current_fake_machine()):
-            return fake.now()
+        if active_overrides:  # saves a call outside tests
+            fake = current_fake_machine()
+            if fake:
+                return fake.now()
         return time.clock_gettime(CLOCK_ID) if CLOCK_NAME else time.monotonic()  # users' tests may patch these
 
     def wait(self, event: threading.Event, seconds: float) -> bool:
         """Wait up to `seconds` for `event`, and return whether it is set. Ctrl-C interrupts the wait."""
-        if active_overrides and (fake := current_fake_machine()):
-            return fake.wait(event, seconds)
+        if active_overrides:
+            fake = current_fake_machine()
+            if fake:
+                return fake.wait(event, seconds)
         if sys.platform == "win32" and threading.current_thread() is threading.main_thread():
             # On Windows, Ctrl-C is handled only after the main thread has stopped waiting.
             end = self.now() + seconds
-            while (seconds := end - self.now()) > _WINDOWS_WAIT_SLICE_SECONDS:
+            while seconds > _WINDOWS_WAIT_SLICE_SECONDS:
                 if event.wait(_WINDOWS_WAIT_SLICE_SECONDS):
                     return True
+                seconds = end - self.now()
         return event.wait(max(0.0, min(seconds, threading.TIMEOUT_MAX)))
 
 
@@ -69,7 +74,8 @@ uptime: Callable[[], float] = partial(time.clock_gettime, CLOCK_ID) if CLOCK_NAM
 def wall_ms() -> int:
     """Return the wall clock in milliseconds. Used for display, and as the lower bound of a new fencing token."""
     fake = current_fake_machine()
-    return (fake.time_ns() if fake else time.time_ns()) // 1_000_000
+    nanoseconds = fake.time_ns() if fake else time.time_ns()
+    return nanoseconds // 1_000_000
 
 
 class Expiring(Protocol):
@@ -89,6 +95,9 @@ class Expiring(Protocol):
 class LostEvent:
     """An event that becomes set when its term ends or is asked to stop. It is computed on demand, without a thread."""
 
+    # Most terms are never waited for, so `_event` and `_subscribers` are created on first use. `vars(self).setdefault`
+    # does that atomically, without a lock.
+
     def __init__(self, term: Expiring) -> None:
         self._term = term
 
@@ -98,7 +107,7 @@ class LostEvent:
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until the event is set or `timeout` seconds have passed, and return whether it is set."""
-        # Create the underlying event lazily, but before checking `is_set`, so that a concurrent `wake` finds it.
+        # Create the event before checking `is_set`, so that a concurrent `wake` finds it.
         event: threading.Event = vars(self).setdefault("_event", threading.Event())
         clock = self._term._clock
         end = float("inf") if timeout is None else clock.now() + total_seconds(timeout, "timeout")
@@ -123,8 +132,10 @@ class LostEvent:
     def wake(self) -> None:
         """Call all subscribers, in the order in which they subscribed, and then wake all waiting threads."""
         try:
-            for callback in tuple(vars(self).get("_subscribers", {}).values()):
+            subscribers = vars(self).get("_subscribers", {})
+            for callback in tuple(subscribers.values()):
                 callback()
         finally:
-            if event := vars(self).get("_event"):
+            event = vars(self).get("_event")
+            if event:
                 event.set()

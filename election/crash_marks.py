@@ -17,6 +17,7 @@ import math
 import os
 import re
 import sys
+from typing import NamedTuple
 
 from election.clock import Clock
 from election.origins import origin_of
@@ -57,7 +58,9 @@ class Mark:
         temporary = f"{path}.{record.holder}"
         self.descriptor = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
         try:
-            if self.descriptor > resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2:  # leave the rest to the job
+            file_limit, _hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+            # A new descriptor has the lowest free number, so at least that many are open. Leave half to the job.
+            if self.descriptor > file_limit // 2:
                 raise OSError(errno.EMFILE, "Half of the allowed files are open; raise `ulimit -n`")
             _check_file_system(self.descriptor)
             self._status = os.fstat(self.descriptor)
@@ -76,12 +79,20 @@ class Mark:
         """Withdraw the mark, so that the end of its term is not taken for a crash. Thread-safe and idempotent."""
         if os.getpid() != self._pid:
             return
+        # `pop` is atomic, so the first caller gets the only mapping, and every other gets an IndexError.
         with contextlib.suppress(IndexError, OSError), self._mappings.pop() as mapping:
-            mapping[0] = ord("-")  # a standby may have the file open already
+            mapping[0] = ord("-")  # spoil the identity, because a standby may have the file open already
             os.close(self.descriptor)
-            # Keep the file while it paces the next term. A successor may also have replaced it.
+            # Keep the file while the next mark has to inherit its time, or if a successor has replaced it.
             if self._clock.now() >= self._not_before and os.path.samestat(self._status, os.stat(self._path)):
                 os.unlink(self._path)
+
+
+class _FoundMark(NamedTuple):
+    matches: bool
+    """Whether the mark belongs to the record in question."""
+    not_before: float
+    """The earliest time for an early takeover. Infinite if the mark matches and is still locked."""
 
 
 class CrashMarks:
@@ -93,7 +104,8 @@ class CrashMarks:
         self._clock = clock
         # systemd sets the variable for a unit with `RuntimeDirectory=`.
         directory = os.environ.get("RUNTIME_DIRECTORY", "").partition(":")[0] or DEFAULT_DIRECTORY
-        digest = hashlib.sha256(ascii((origin_of(register).public_url, name)).encode()).hexdigest()[:32]
+        store_and_lease = ascii((origin_of(register).public_url, name))
+        digest = hashlib.sha256(store_and_lease.encode()).hexdigest()[:32]
         self._path = os.path.join(directory, f"politics-{os.geteuid()}-{digest}")
 
     def create(self, record: Record, *, after_crash: bool) -> Mark | None:
@@ -106,7 +118,7 @@ class CrashMarks:
         not_before = self._clock.now() + self._ttl
         if not after_crash:
             previous = self._read()
-            not_before = min(not_before, previous[1]) if previous else 0.0
+            not_before = min(not_before, previous.not_before) if previous else 0.0
         try:
             return Mark(self._path, record, not_before, self._clock)
         except OSError as exc:
@@ -119,12 +131,17 @@ class CrashMarks:
     def free_at(self, record: Record) -> float | None:
         """Return when the held `record` may be replaced: infinity while its holder lives, None if it has no mark."""
         found = self._read(record)
-        return found[1] if found and found[0] else None
+        if found and found.matches:
+            return found.not_before
+        return None
 
-    def _read(self, record: Record | None = None) -> tuple[bool, float] | None:
-        """Return whether the mark belongs to `record`, and its time. The time is infinite if it does and is locked."""
+    def _read(self, record: Record | None = None) -> _FoundMark | None:
+        """Read the lease's mark and compare it with `record`. Return None if there is no mark that can be trusted."""
         assert sys.platform != "win32"
-        with contextlib.suppress(OSError, ValueError), open(self._path, "rb", 0, opener=_open_untrusted) as file:
+        with (
+            contextlib.suppress(OSError, ValueError),
+            open(self._path, "rb", buffering=0, opener=_open_untrusted) as file,
+        ):
             status = os.fstat(file.fileno())
             if status.st_uid != os.geteuid():
                 return None
@@ -136,10 +153,10 @@ class CrashMarks:
             identity, not_before = os.read(file.fileno(), MAX_MARK_BYTES).split(b"\n")
             matches = record is not None and identity == _identity(record, status)
             if matches and locked:
-                return True, math.inf
+                return _FoundMark(matches=True, not_before=math.inf)
             if matches:
                 _check_file_system(file.fileno())  # an older release leaves marks on any file system
-            return matches, float(not_before)
+            return _FoundMark(matches, float(not_before))
         return None
 
 
@@ -177,7 +194,8 @@ def _file_system(descriptor: int) -> str:
         mount_id = re.search(rb"^mnt_id:\s*(\d+)", details.read(), re.M)
         for line in mounts:
             if mount_id and line.startswith(mount_id[1] + b" "):
-                return line.partition(b" - ")[2].partition(b" ")[0].decode(errors="replace")
+                last_fields = line.partition(b" - ")[2]  # as in "tmpfs shm rw"
+                return last_fields.partition(b" ")[0].decode(errors="replace")
     return "unknown"
 
 

@@ -71,9 +71,13 @@ def to_seconds(
     number: object = total_seconds(value, setting, error=error)
     if isinstance(number, int) and abs(number) > sys.float_info.max:  # `float` would overflow
         raise error(f"{setting} must be a realistic number of seconds, not {value!r}")
-    if isinstance(number, bool) or not isinstance(number, Real) or math.isnan(seconds := float(number)):
+    seconds = math.nan
+    if isinstance(number, Real) and not isinstance(number, bool):
+        seconds = float(number)
+    if math.isnan(seconds):
         raise error(f"{setting} must be a number of seconds, a timedelta or text such as '5m', not {value!r}")
-    if not minimum <= seconds <= maximum or (positive and seconds == 0):
+    in_range = minimum <= seconds <= maximum
+    if not in_range or (positive and seconds == 0):
         lower = "more than 0" if positive and not minimum else f"at least {minimum:.10g}"
         upper = f" and at most {maximum:.10g}" if maximum < math.inf else ""
         raise error(f"{setting} must be {lower}{upper} seconds, not {seconds:.10g}")
@@ -118,13 +122,17 @@ def parse_duration(text: str, setting: str, *, error: ErrorType = BadPolicy) -> 
 
 
 def _parse_seconds(text: str) -> float:
-    """Raises ValueError. Only a duration with one number can have a sign or an exponent, or be `inf`."""
+    """Parse a duration or raise ValueError. Only one with a single number can have a sign or an exponent, or be inf."""
     if not text or not text.isascii():
         raise ValueError(text)
-    if compound := _COMPOUND.fullmatch(text):
-        return sum(float(number) * SECONDS_PER_UNIT[unit] for unit, number in compound.groupdict("0").items())
-    if single := re.fullmatch(r"(\S+)([smhd])", text):
-        return float(single[1]) * SECONDS_PER_UNIT[single[2]]
+    compound = _COMPOUND.fullmatch(text)
+    if compound:
+        numbers = compound.groupdict(default="0")
+        return sum(float(number) * SECONDS_PER_UNIT[unit] for unit, number in numbers.items())
+    single = re.fullmatch(r"(\S+)([smhd])", text)
+    if single:
+        number, unit = single.groups()
+        return float(number) * SECONDS_PER_UNIT[unit]
     return float(text)
 
 
@@ -134,7 +142,8 @@ def format_duration(seconds: float) -> str:
         return f"{seconds:.0f} s" if seconds >= 10 else f"{seconds:.1f} s"
     units = (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1))
     first = next(index for index, (_, size) in enumerate(units) if seconds >= size)
-    (major_unit, major_size), (minor_unit, minor_size) = units[first : first + 2]
+    major_unit, major_size = units[first]
+    minor_unit, minor_size = units[first + 1]
     whole, rest = divmod(seconds, major_size)
     return f"{whole:.0f} {major_unit} {rest // minor_size:.0f} {minor_unit}"
 

@@ -129,8 +129,9 @@ class FenceGuard:
             Exception: any driver error. The outcome is unknown, so roll back.
         """
         connection = _driver_connection(connection)
-        admitted = self._execute(connection, _ADMIT, name=self.name, fence=_checked_fence(fence)) == 1
-        if admitted and not getattr(connection, "in_transaction", True):
+        updated_rows = self._execute(connection, _ADMIT, name=self.name, fence=_checked_fence(fence))
+        admitted = updated_rows == 1
+        if admitted and not getattr(connection, "in_transaction", True):  # sqlite3 has this attribute
             raise BadPolicy("check() must share a transaction with the side effect. Turn off autocommit")
         if not admitted:
             largest = self._largest(connection)
@@ -192,9 +193,13 @@ class FenceGuard:
         style = self.paramstyle or _paramstyle(connection)
         names = re.findall(r"\[(\w+)\]", statement)
         for number, name in enumerate(names, 1):
-            statement = statement.replace(f"[{name}]", _PLACEHOLDERS[style].format(number=number, name=name), 1)
-        by_name = style in ("named", "pyformat")
-        parameters = {name: values[name] for name in names} if by_name else tuple(values[name] for name in names)
+            placeholder = _PLACEHOLDERS[style].format(number=number, name=name)
+            statement = statement.replace(f"[{name}]", placeholder, 1)
+        parameters: dict[str, Any] | tuple[Any, ...]
+        if style in ("named", "pyformat"):
+            parameters = {name: values[name] for name in names}
+        else:
+            parameters = tuple(values[name] for name in names)
         with contextlib.closing(connection.cursor()) as cursor:
             cursor.execute(statement.format(self.table), parameters)
             return cursor.fetchone() if fetch else cursor.rowcount
@@ -210,14 +215,16 @@ def _checked_fence(fence: int) -> int:
 
 def _driver_connection(connection: Any) -> Any:
     """Unwrap a SQLAlchemy connection; return any other connection unchanged."""
-    return getattr(getattr(connection, "connection", connection), "driver_connection", connection)
+    pooled = getattr(connection, "connection", connection)
+    return getattr(pooled, "driver_connection", connection)
 
 
 def _paramstyle(connection: Any) -> str:
     """Return the `paramstyle` of the connection's module, or of the nearest parent package that has one."""
     module = type(connection).__module__
     while module:
-        if style := getattr(sys.modules.get(module), "paramstyle", None):
+        style = getattr(sys.modules.get(module), "paramstyle", None)
+        if style:
             return str(style)
         module = module.rpartition(".")[0]
     raise BadPolicy(f"Cannot detect the paramstyle of {type(connection).__name__}. Pass FenceGuard(paramstyle=...)")
@@ -232,9 +239,11 @@ def _open_fence_file(folder: Path, name: str) -> tuple[int, Path]:
     flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
     path = folder / f"{quote(name, safe='')}.fence"
     file = os.open(path, flags, 0o600)
-    if os.path.exists(folder / path.name.swapcase()) and path.name not in os.listdir(folder):
+    ignores_case = os.path.exists(folder / path.name.swapcase())
+    if ignores_case and path.name not in os.listdir(folder):  # the file that was opened belongs to the other name
         os.close(file)
-        path = folder / f"{''.join(f'%{byte:02X}' for byte in name.encode())}.fence"
+        escaped = "".join(f"%{byte:02X}" for byte in name.encode())
+        path = folder / f"{escaped}.fence"
         file = os.open(path, flags, 0o600)
     return file, path
 

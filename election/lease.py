@@ -56,7 +56,8 @@ class LeasePolicy:
 
     def __setstate__(self, state: list[Any]) -> None:
         """Unpickle a policy, also one that has no `fast_failover`."""
-        LeasePolicy.__init__(self, *state[:3], fast_failover=any(state[3:4]))
+        fast_failover = len(state) > 3 and bool(state[3])
+        LeasePolicy.__init__(self, *state[:3], fast_failover=fast_failover)
 
     @property
     def poll(self) -> float:

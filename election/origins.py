@@ -23,7 +23,8 @@ _origins: dict[int, Origin] = {}  # by `id`: a custom register may be unhashable
 def set_origin(register: Register, origin: Origin) -> None:
     """Record a register's origin for as long as the register exists."""
     _origins[id(register)] = origin
-    finalize(register, _origins.pop, id(register), None).atexit = False
+    cleanup = finalize(register, _origins.pop, id(register), None)
+    cleanup.atexit = False
 
 
 def origin_of(register: Register) -> Origin:

@@ -120,7 +120,8 @@ class LeasePoller:
                 if remaining() <= 0:
                     return
                 live = hints is not None and hints.live and not forked()
-                pause = next_poll_delay(self.view, self.policy, self._clock.now() if live else math.inf, live)
+                now = self._clock.now() if live else math.inf  # the time only matters while hints are live
+                pause = next_poll_delay(self.view, self.policy, now, live)
                 nudged = self._clock.wait(self._wake, min(pause, remaining()))
         finally:
             if hints and not forked():
@@ -139,6 +140,7 @@ class LeasePoller:
         self._wake.set()
 
     def _poll(self, *, polled: bool) -> None:
+        """Update the view from the store. `polled` means a routine poll, with no sign that the record has changed."""
         try:
             # Asking for the version alone is cheaper, and most polls find no change.
             may_be_current = polled and self.view.record is not None
@@ -186,7 +188,8 @@ class LeasePoller:
         event = Event(EventKind.LEADERLESS, self.name)
         if leader:
             event = Event(EventKind.LED, self.name, fence)
-        log.debug("%s: %s is the leader", self.name, leader or "no candidate", extra=emit_event(self._on_event, event))
+        fields = emit_event(self._on_event, event)
+        log.debug("%s: %s is the leader", self.name, leader or "no candidate", extra=fields)
 
     def _has_leader(self, record: Record) -> bool:
         return record.state is State.HELD and self._clock.now() < self.view.free_at(self.policy)

@@ -121,8 +121,9 @@ class Record:
         an open record with no generation in a store that has them: an older release wrote it at an unknown time. Held
         and vacant records with no generation are safe as they are, because they never free a lease immediately.
         """
-        native = self.store == generation or (not self.store and self.state is not State.OPEN)
-        if native:
+        if self.store == generation:
+            return self
+        if not self.store and self.state is not State.OPEN:
             return self
         was_open = self.state is State.OPEN and bool(self.store)
         return replace(self, state=State.VACANT, forgotten=True, foreign=True, was_open=was_open)
@@ -168,12 +169,7 @@ class Record:
             fixed += ',"forgotten":true'
         if self.store:
             fixed += f',"store":{_ENCODE(self.store)}'
-        # Prefixes, in order of preference: the takeover is dropped first, then unknown fields, and then orders. Add new
-        # fields to the first only, so that every note that fits today still fits.
-        ordered = f'{fixed},"orders":{_encode(self.orders, "An order")}' if self.orders else fixed
-        unknown = f",{_encode(self.unknown, 'An unknown field')[1:-1]}" if self.unknown else ""
-        takeover = f',"takeover":{_ENCODE(self.takeover)}' if self.takeover else ""
-        prefixes = dict.fromkeys((ordered + unknown + takeover, ordered + unknown, ordered, fixed))
+        prefixes = _prefixes(self, fixed)
         # `asked` is always written and `true` is shorter than `false`, so a request to resign always fits.
         asked = "true" if self.asked else "false"
         # If a record fits in one state, it must fit in every other.
@@ -194,6 +190,25 @@ class Record:
         return rewrite
 
 
+def _prefixes(record: Record, fixed: str) -> list[str]:
+    """Return the ways to start a record's JSON, longest first: the `fixed` fields, with fewer and fewer optional ones.
+
+    The takeover is dropped first, then unknown fields, and then orders. A new field must be dropped before all of
+    those, so that every note that fits today still fits.
+    """
+    prefixes = [fixed]
+    if record.orders:
+        orders = _encode(record.orders, "An order")
+        prefixes.append(f'{prefixes[-1]},"orders":{orders}')
+    if record.unknown:
+        unknown = _encode(record.unknown, "An unknown field")[1:-1]  # without the braces
+        prefixes.append(f"{prefixes[-1]},{unknown}")
+    if record.takeover:
+        prefixes.append(f'{prefixes[-1]},"takeover":{_ENCODE(record.takeover)}')
+    prefixes.reverse()
+    return prefixes
+
+
 def with_takeover(record: Record, before: Record | None) -> Record:
     """Return a new holder's `record`, with a `Takeover` if another candidate still held the record `before` it."""
     if before is None or before.state is not State.HELD or before.holder == record.holder:
@@ -208,8 +223,9 @@ def merge_orders(record: Record, found: Record) -> Record:
     If `found` is the holder's own record, operators may have changed or removed orders in it, so its orders win. If it
     is another candidate's vacant record, it has only the orders issued since the loss, so they are merged in.
     """
-    own = found.holder == record.holder
-    return replace(record, orders=found.orders if own else {**record.orders, **found.orders})
+    if found.holder == record.holder:
+        return replace(record, orders=found.orders)
+    return replace(record, orders={**record.orders, **found.orders})
 
 
 def orders_to_restore(known: Mapping[str, Any], found: Record | None) -> Mapping[str, Any]:
@@ -220,7 +236,8 @@ def orders_to_restore(known: Mapping[str, Any], found: Record | None) -> Mapping
     """
     if found is None or (found.state is State.VACANT and PAUSED not in found.orders):
         return known
-    return {PAUSED: paused} if (paused := found.orders.get(PAUSED)) else {}
+    paused = found.orders.get(PAUSED)
+    return {PAUSED: paused} if paused else {}
 
 
 def is_retired(record: Record) -> bool:
@@ -237,7 +254,8 @@ def _is_deep(text: str, value: object, levels: int) -> bool:
 
     Python's JSON encoder recurses, so a process with a deep stack could read such a value but fail to rewrite it.
     """
-    return text.count("[") + text.count("{") > levels and _exceeds_depth(value, levels)
+    brackets = text.count("[") + text.count("{")  # a cheap upper bound of the depth
+    return brackets > levels and _exceeds_depth(value, levels)
 
 
 def _exceeds_depth(value: object, levels: int) -> bool:
@@ -269,7 +287,11 @@ _ENCODE = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 
 def _encode(value: Mapping[str, Any], label: str) -> str:
     try:
-        return _ENCODE(value if type(value) is dict else dict(value)) if value != {} else "{}"
+        if value == {}:  # common, and much faster than calling the encoder
+            return "{}"
+        if type(value) is not dict:
+            value = dict(value)
+        return _ENCODE(value)
     except (TypeError, ValueError, RecursionError) as exc:
         raise BadPolicy(f"{label} is not JSON-serializable: {exc}") from exc
 
@@ -308,10 +330,26 @@ def decode(name: str, data: bytes) -> Record:
         if len(data) <= MAX_RECORD_BYTES:
             text = data.decode()
             fields = _DECODE(text)
-            fields = None if _is_deep(text, fields, MAX_DEPTH) else fields
+            if _is_deep(text, fields, MAX_DEPTH):
+                fields = None
     if not isinstance(fields, dict) or fields.pop("v", None) != FORMAT:
         raise BadRecord(f"The value stored for {name!r} is not a lease: {data[:40]!r}{FORGET_ADVICE}")
     known = {key: fields.pop(key) for key in _FIELD_TYPES if key in fields}
+    invalid = _invalid_fields(known)
+    if invalid:
+        raise BadRecord(f"Lease {name!r} has a missing or invalid {', '.join(invalid)}: {data[:200]!r}{FORGET_ADVICE}")
+    # The host is informational, so a bad one is not an error, but control characters must not reach a terminal.
+    host = known.get("host", "")[:MAX_HOST_LENGTH]
+    if not host.isprintable():
+        host = "".join(char if char.isprintable() else "\ufffd" for char in host)
+    known["host"] = host
+    known["takeover"] = _read_takeover(fields.pop("takeover", None))
+    known["state"] = _STATES[known["state"]]
+    return Record(**known, unknown=fields)
+
+
+def _invalid_fields(known: dict[str, Any]) -> list[str]:
+    """Return the names of the fields that are missing, have the wrong type or are out of range."""
     invalid = [key for key in _REQUIRED if key not in known]
     invalid += [key for key, value in known.items() if type(value) is not _FIELD_TYPES[key]]
     if not invalid and known["state"] not in _STATES:
@@ -322,21 +360,14 @@ def decode(name: str, data: bytes) -> Record:
         invalid.append("ttl_ms")
     if not invalid and not _is_generation(known.get("store", "")):
         invalid.append("store")
-    if invalid:
-        raise BadRecord(f"Lease {name!r} has a missing or invalid {', '.join(invalid)}: {data[:200]!r}{FORGET_ADVICE}")
-    # The host is informational, so a bad one is not an error, but control characters must not reach a terminal.
-    host = known.get("host", "")[:MAX_HOST_LENGTH]
-    if not host.isprintable():
-        host = "".join(char if char.isprintable() else "\ufffd" for char in host)
-    known["host"] = host
-    known["takeover"] = _read_takeover(fields.pop("takeover", None))
-    return Record(**{**known, "state": _STATES[known["state"]]}, unknown=fields)
+    return invalid
 
 
 def _read_takeover(value: object) -> Takeover | None:
     match value:
         case [str(predecessor), str(successor), int(at_ms)]:
-            if (predecessor + successor).isprintable() and 0 < at_ms < 1000 * YEAR_MS:  # both are displayed
+            is_plausible_date = 0 < at_ms < 1000 * YEAR_MS  # within a thousand years of 1970
+            if is_plausible_date and (predecessor + successor).isprintable():  # all three are displayed
                 return Takeover(predecessor, successor, at_ms)
     return None
 
@@ -372,19 +403,26 @@ def check_name(name: str) -> str:
     """
     if not isinstance(name, str) or not name.strip():
         raise BadPolicy(f"A lease name must be a non-empty printable string, not {name!r}")
-    if hidden := sorted({f"U+{ord(char):04X}" for char in name if not char.isprintable()}):
-        shown = " ".join("".join(char if char.isprintable() else " " for char in name).split())
-        raise BadPolicy(
-            f"A lease name must be printable, but {name!r} contains {', '.join(hidden)}"
-            + (f". Try {shorten_name(shown)!r}" if shown else "")
-        )
-    if (size := len(name.encode())) > MAX_NAME_BYTES:
+    if not name.isprintable():
+        raise _unprintable_name_error(name)
+    size = len(name.encode())
+    if size > MAX_NAME_BYTES:
         # memcached allows 250 bytes, and escaping may triple the length. Older releases reject longer names too.
         found = f"{size} bytes" if name.isascii() else f"{size} bytes ({len(name)} characters)"
         raise BadPolicy(
             f"A lease name is limited to {MAX_NAME_BYTES} bytes, but {name!r} has {found}. Try {shorten_name(name)!r}"
         )
     return name
+
+
+def _unprintable_name_error(name: str) -> BadPolicy:
+    code_points = sorted({f"U+{ord(char):04X}" for char in name if not char.isprintable()})
+    message = f"A lease name must be printable, but {name!r} contains {', '.join(code_points)}"
+    blanked = "".join(char if char.isprintable() else " " for char in name)
+    suggestion = " ".join(blanked.split())
+    if suggestion:
+        message += f". Try {shorten_name(suggestion)!r}"
+    return BadPolicy(message)
 
 
 def shorten_name(name: str) -> str:

@@ -59,8 +59,10 @@ def store_identity(kind: str, raw: bytes) -> str:
 
     A malformed ID is replaced by its hash: any client may write to the store, and identities are announced and shown.
     """
-    name = raw if re.fullmatch(rb"[0-9a-f]{32}", raw) else hashlib.sha256(raw).hexdigest()[:32].encode()
-    return f"{kind}:{name.decode()}"
+    if re.fullmatch(rb"[0-9a-f]{32}", raw):
+        return f"{kind}:{raw.decode()}"
+    digest = hashlib.sha256(raw).hexdigest()[:32]
+    return f"{kind}:{digest}"
 
 
 PREFIX_PATTERN = r"[A-Za-z0-9._-]{1,32}"
@@ -312,6 +314,7 @@ class BatchRegister(FullRegister):
     def remove(self, cells: Sequence[tuple[str, Any]]) -> int | None:
         """Delete the unchanged cells in batches."""
         deleted = 0
+        # Even with no cells, send one batch: its result says whether the store deletes cells at all.
         for start in range(0, max(1, len(cells)), self.batch_size):
             count = self.remove_batch(cells[start : start + self.batch_size])
             if count is None:
@@ -341,8 +344,9 @@ class BatchRegister(FullRegister):
         """Perform the swaps in batches."""
         answers: list[Any | StoreUnavailable | None] = []
         while len(answers) < len(swaps):
+            start = len(answers)
             try:
-                self.swap_batch(swaps[len(answers) : len(answers) + self.batch_size], answers)
+                self.swap_batch(swaps[start : start + self.batch_size], answers)
             except StoreUnavailable as exc:
                 return answers + [exc] * (len(swaps) - len(answers))
         return answers

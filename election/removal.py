@@ -17,7 +17,7 @@ from election.register import Register, with_default_methods
 from election.rules import View
 
 READ_BATCH_SIZE = 1000
-"""The number of records read per timestamp."""
+"""How many records are read together. The wait for each of them counts from when its batch was received."""
 
 
 class Removable(NamedTuple):
@@ -43,11 +43,13 @@ def find_removable(register: Register, names: Sequence[str], clock: Clock | None
         cells = with_default_methods(register).read_many(batch)
         received = clock.now()
         for name, cell in zip(batch, cells, strict=True):
-            if cell:
-                with contextlib.suppress(BadRecord):
-                    if not decode(name, cell.data).forgotten:
-                        record = decode_cell(register, name, cell)
-                        yield Removable(name, record, cell.version, free_at(record, received))
+            if not cell:
+                continue
+            with contextlib.suppress(BadRecord):
+                # Check the record as stored, because `decode_cell` also marks a restored one as forgotten.
+                if not decode(name, cell.data).forgotten:
+                    record = decode_cell(register, name, cell)
+                    yield Removable(name, record, cell.version, free_at(record, received))
 
 
 def free_at(record: Record, received: float, policy: LeasePolicy | None = None) -> float:

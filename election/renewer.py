@@ -49,6 +49,9 @@ MAX_STALE_ENTRIES = 100
 STALL_LOG_SECONDS = 1.0
 """The renewer logs a stall if it wakes up more than this much too late."""
 _GIL_ADVICE = "If a job in a thread holds the GIL, give its TokenWorker or Scheduler isolate_runs=True"
+# Indexes into a heap entry, which is (time, tie-breaker, watch number).
+_TIME = 0
+_NUMBER = 2
 
 
 class LeaseRenewer:
@@ -60,8 +63,8 @@ class LeaseRenewer:
     def __init__(self, clock: Clock) -> None:
         self.forked = fork_detector()
         self._clock = clock
-        # Heaps of (time, tie-breaker, watch number). Tuples of numbers are invisible to the garbage collector;
-        # storing the terms themselves costs 10% more time at 10,000 leases.
+        # Two heaps. Their entries hold only numbers, which makes them invisible to the garbage collector; storing the
+        # terms themselves costs 10% more time at 10,000 leases.
         self._renewals: list[tuple[float, int, int]] = []
         self._polls: list[tuple[float, int, int]] = []
         self._by_number: dict[int, TermWatch] = {}
@@ -92,7 +95,7 @@ class LeaseRenewer:
             subscribes_late = brief and poll_in <= MAX_UNSUBSCRIBED_SECONDS
             watch.subscribes_at_first_poll = subscribes_late
             self._schedule_poll(watch, self._clock.now() + poll_in)
-            is_due_first = watch.number in (self._renewals[0][2], self._polls[0][2])
+            is_due_first = watch.number in (self._renewals[0][_NUMBER], self._polls[0][_NUMBER])
         if not subscribes_late:
             self._subscribe(watch)
         term.lost.subscribe(functools.partial(self._drop_if_ended, term))
@@ -165,11 +168,11 @@ class LeaseRenewer:
             del self._by_number[watch.number]
             if len(self._renewals) > 2 * len(self._watches) + MAX_STALE_ENTRIES:
                 for heap in (self._renewals, self._polls):
-                    heap[:] = [entry for entry in heap if entry[2] in self._by_number]
+                    heap[:] = [entry for entry in heap if entry[_NUMBER] in self._by_number]
                     heapq.heapify(heap)
             if watch.hints:
                 self._closing_hints.append((term.renew_at, term.name, watch.hints))
-        self._close_hints(-math.inf)
+        self._close_hints(-math.inf)  # only those in excess
 
     def _close_hints(self, now: float) -> None:
         """Close the subscriptions that are due, and the oldest ones if there are too many."""
@@ -177,8 +180,8 @@ class LeaseRenewer:
             with self._lock:
                 if not self._closing_hints:
                     return
-                is_due = self._closing_hints[0][0] <= now
-                if not is_due and len(self._closing_hints) <= MAX_STALE_ENTRIES:
+                close_at = self._closing_hints[0][0]
+                if close_at > now and len(self._closing_hints) <= MAX_STALE_ENTRIES:
                     return
                 _, name, hints = self._closing_hints.popleft()
             try:
@@ -205,7 +208,7 @@ class LeaseRenewer:
         next_due = None
         with self._lock:
             if self._renewals:
-                next_due = min(heap[0][0] for heap in (self._renewals, self._polls) if heap)
+                next_due = min(heap[0][_TIME] for heap in (self._renewals, self._polls) if heap)
         if next_due is None:  # the thread is about to exit, so nothing would close them later
             self._close_hints(math.inf)
         else:
@@ -215,7 +218,10 @@ class LeaseRenewer:
     def _renew_all(self) -> None:
         now = self._clock.now()
         store_failed = False
-        while batch := self._pop_due(now):
+        while True:
+            batch = self._pop_due(now)
+            if not batch:
+                return
             # After a failure, skip the remaining batches: each would wait for its own timeout.
             due_times = {} if store_failed else self._renew(batch)
             store_failed = len(due_times) < len(batch)
@@ -223,7 +229,8 @@ class LeaseRenewer:
                 for term in batch:
                     watch = self._watches.get(term)
                     if watch:  # it may have ended in the meantime
-                        self._push(self._renewals, due_times.get(term) or term.retry_at(now), watch.number)
+                        due = due_times.get(term) or term.retry_at(now)
+                        self._push(self._renewals, due, watch.number)
 
     def _pop_due(self, now: float) -> list[LeaseTerm]:
         """Return the next batch. Once one term is due, those due within 1% of a TTL are renewed with it."""
@@ -231,8 +238,8 @@ class LeaseRenewer:
         ended = list[LeaseTerm]()
         with self._lock:
             horizon = now
-            while self._renewals and self._renewals[0][0] <= horizon and len(batch) < MAX_BATCH_SIZE:
-                number = heapq.heappop(self._renewals)[2]
+            while self._renewals and self._renewals[0][_TIME] <= horizon and len(batch) < MAX_BATCH_SIZE:
+                _, _, number = heapq.heappop(self._renewals)
                 watch = self._by_number.get(number)
                 if watch is None:  # the entry of an ended term
                     continue
@@ -319,14 +326,14 @@ class LeaseRenewer:
     def _poll_next(self, until: float) -> bool:
         """Run one poll that is due by `until`, renewing the lease if it has changed. Return whether one was due."""
         with self._lock:
-            if not self._polls or self._polls[0][0] > until:
+            if not self._polls or self._polls[0][_TIME] > until:
                 return False
             scheduled_at, _, number = heapq.heappop(self._polls)
             watch = self._by_number.get(number)
             if watch is None or watch.poll_at != scheduled_at:
                 return True  # the term has ended, or this poll was superseded
             term = watch.term
-            renewal_due = self._renewals[0][0] if self._renewals else term.renew_at
+            renewal_due = self._renewals[0][_TIME] if self._renewals else term.renew_at
             pending_hints = watch.pending_hints
             watch.pending_hints = 0
             watch.poll_at = math.inf
@@ -334,7 +341,7 @@ class LeaseRenewer:
         if not term.valid:
             return True
         if watch.subscribes_at_first_poll and self._subscribe_late(watch):
-            pending_hints += 1
+            pending_hints += 1  # stands for any hint that was sent before the subscription
         now = self._clock.now()
         interval = max(watch.interval(), min_interval)
         due = term.written_at + interval  # a recent write counts as a poll
@@ -343,7 +350,7 @@ class LeaseRenewer:
             due = now + term.policy.poll / HINTED_POLL_FACTOR
         elif due <= now or (pending_hints and not watch.is_echo(pending_hints, now)):
             due, pending_hints = self._poll_now(term, now, interval, pending_hints, renewal_due)
-        else:
+        else:  # no poll is due yet, and any hint was caused by our own write
             pending_hints = 0
         with self._lock:
             watch.pending_hints += pending_hints
@@ -356,7 +363,8 @@ class LeaseRenewer:
     ) -> tuple[float, int]:
         """Poll unless that could delay a renewal. Return the next poll time and the number of unhandled hints."""
         # An unreachable store must not cost one timeout per lease, and a slow one must not delay a renewal.
-        if now + 2 * self._round_trip >= renewal_due or now < self._polls_paused_until:
+        could_delay_renewal = now + 2 * self._round_trip >= renewal_due
+        if could_delay_renewal or now < self._polls_paused_until:
             if pending_hints:  # the record has probably changed, so try again soon
                 return now + min(interval, term.policy.poll), pending_hints
             return now + interval, 0
@@ -388,7 +396,8 @@ class LeaseRenewer:
         next_due = self.renew_due()
         seconds = self._clock.now() - started
         store_failed = self._polls_paused_until > started
-        if oldest and _can_cost_lease(seconds, oldest.ttl) and not oldest.valid and not store_failed:
+        lost_to_delay = oldest and _can_cost_lease(seconds, oldest.ttl) and not oldest.valid
+        if lost_to_delay and not store_failed:
             message = "renewing took %.1f s, long enough to lose a lease: the store is slow or this process stalled. %s"
             log.warning(message, seconds, _GIL_ADVICE)
         return next_due
@@ -481,7 +490,8 @@ def renew_in_background(register: Register, term: LeaseTerm, *, brief: bool = Fa
     new = LeaseRenewer(SystemClock())
     renewer = _renewers.setdefault(id(register), new)
     if renewer is new:
-        weakref.finalize(register, _renewers.pop, id(register), None).atexit = False
+        cleanup = weakref.finalize(register, _renewers.pop, id(register), None)
+        cleanup.atexit = False
     if renewer.forked():
         # The parent's thread does not exist in a forked child, and the child must not renew the parent's terms.
         renewer = new

@@ -70,9 +70,11 @@ class LogThrottle:
     def warn(self, problem: str, text: str, *args: object) -> None:
         """Log a warning if `problem` is due, with the number of lines that were suppressed since the last one."""
         suppressed = self._admit(problem)
+        if suppressed is None:
+            return
         if suppressed:
             self._log.warning(f"{text} (%d similar messages suppressed)", *args, suppressed)
-        elif suppressed is not None:
+        else:
             self._log.warning(text, *args)
 
     def clear(self) -> bool:
@@ -101,6 +103,10 @@ class OutageTracker:
     """Tracks a store outage: computes the backoff, logs the outage and emits its events.
 
     The outage is logged when it starts, once a minute while it lasts, and when it ends. Events mark its start and end.
+
+    A *refusal* is an outage that starts with a permanent error, such as a wrong password, from a store that has never
+    responded. By default it raises `StoreUnusable`. After `retry_refusals` it is logged as an error instead, and
+    retried after the much longer `REFUSAL_PAUSES_SECONDS`.
 
     Args:
         log: the logger.
@@ -131,6 +137,7 @@ class OutageTracker:
         self.failures = 0
         """The number of consecutive failures; 0 while the store is up."""
         self._refusals = 0
+        """How many of those failures were refusals. See `retry_refusals`."""
         self._on_refusal: Callable[[bool], None] | None = None
         self._log = log
         self._name = name
@@ -148,7 +155,7 @@ class OutageTracker:
         return self._refusals > 0
 
     def retry_refusals(self, on_refusal: Callable[[bool], None] | None) -> None:
-        """Set what happens after a refusal, which is a permanent error from a store that has never responded.
+        """Set what happens after a refusal.
 
         Args:
             on_refusal: called with True when a refusal begins, and with False when it ends. It is logged and retried
@@ -163,7 +170,8 @@ class OutageTracker:
         Raises:
             StoreUnusable: the error is a refusal, and those are not retried. See `retry_refusals`.
         """
-        if not self.answered and (error.permanent or self.refused):
+        is_refusal = not self.answered and (error.permanent or self.refused)
+        if is_refusal:
             return self._record_refusal(error)
         self._end_refusal()  # a read may have succeeded before this failure
         self.failures += 1
@@ -182,7 +190,8 @@ class OutageTracker:
         self._refusals += 1
         is_first = self._refusals == 1
         step = min(self._refusals, len(REFUSAL_PAUSES_SECONDS))
-        if is_first or step == len(REFUSAL_PAUSES_SECONDS):
+        pauses_a_minute = step == len(REFUSAL_PAUSES_SECONDS)
+        if is_first or pauses_a_minute:
             fields = Event(EventKind.STORE_SILENT, self._name, reason=str(error)).fields
             message = "%s: nothing runs here until %s accepts this process; still trying: %s"
             self._log.error(message, self._name, self._store, error, extra=fields)
@@ -239,7 +248,9 @@ def retrying(
     """
 
     def wait(state: RetryCallState) -> float:
-        return max(0.0, min(remaining(), backoff(state.attempt_number, rng(), first=first, longest=longest)))
+        allowed = remaining()
+        wanted = backoff(state.attempt_number, rng(), first=first, longest=longest)
+        return max(0.0, min(allowed, wanted))
 
     def sleep(seconds: float) -> None:
         clock.wait(wake, seconds)
@@ -274,7 +285,8 @@ def retry_forever(
     """
 
     def before_sleep(state: RetryCallState) -> None:
-        if state.outcome and (error := state.outcome.exception()):
+        error = state.outcome.exception() if state.outcome else None
+        if error:
             failed(error, state.attempt_number)
 
     return retrying(

@@ -56,9 +56,9 @@ class View:
 
     def after_trying(self, attempt: tuple[int, float] | None) -> "View":
         """Return a copy of this view with a new `attempt`."""
-        record = self.record
-        version = self.version
-        return View(record, version, self.since, self.fence, self.ttl, attempt, self.generation, self.marked_until)
+        return View(  # faster than `replace`
+            self.record, self.version, self.since, self.fence, self.ttl, attempt, self.generation, self.marked_until
+        )
 
     @property
     def is_vacant(self) -> bool:
@@ -68,8 +68,9 @@ class View:
     @property
     def needs_mark_check(self) -> bool:
         """Whether a mark could free this record and has not yet. It counts only in the record's own generation."""
-        held = self.record is not None and (self.record.state, self.record.store) == (State.HELD, self.generation)
-        return held and self.marked_until in (None, math.inf)
+        if self.record is None or self.record.state is not State.HELD:
+            return False
+        return self.record.store == self.generation and self.marked_until in (None, math.inf)
 
     def with_mark(self, until: float | None, now: float) -> "View":
         """Return the view after finding at `now` that the holder's mark frees the record at `until` (rule 14)."""
@@ -181,7 +182,8 @@ def is_own_takeover(view: View, me: str) -> bool:
     record = view.record
     if record is None or record.foreign or view.attempt is None:
         return False
-    return (record.holder, record.seq) == (me, view.attempt[0])
+    seq, _sent = view.attempt
+    return record.holder == me and record.seq == seq
 
 
 def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int, remembers: bool | None) -> Step:
@@ -198,7 +200,7 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
 
     # 2. Our own takeover may have landed although it timed out.
     if view.attempt is not None and is_own_takeover(view, me):
-        sent = view.attempt[1]
+        _seq, sent = view.attempt
         if now < sent + policy.trusted and record.state is State.HELD:
             return Adopt(sent)
 

@@ -148,7 +148,7 @@ class LeaseTerm:
 
     def ask_to_stop(self, reason: str) -> None:
         """Set `lost` so that the work stops. The lease is still renewed until `resign` is called."""
-        self._stop_reason = self._stop_reason or reason or "asked to stop"
+        self._stop_reason = self._stop_reason or reason or "asked to stop"  # the first reason stays
         self.lost.wake()
 
     def proclaim(self, note: Note) -> None:
@@ -267,17 +267,20 @@ class LeaseTerm:
         """
         lease = self._lease
         found, version = read_record(register, self.name)
-        is_ours = found is not None and (found.holder, found.fence) == (lease.record.holder, self.fence)
-        if found is None or found.state is not State.HELD or not is_ours:
-            return False  # leave the decision to `renew`
+        # Anything but this term's own held record is left to `renew`.
+        if found is None or found.state is not State.HELD:
+            return False
+        if (found.holder, found.fence) != (lease.record.holder, self.fence):
+            return False
         sent = self._clock.now()
         written = register.swap(self.name, self._cell.with_next_seq(found).encode(), version)
         if written is None or self._lease is not lease:
             return False
         outcome = renewed(lease, written, sent, self._clock.now())
-        if isinstance(outcome, Lease):
-            self._lease = outcome
-        return isinstance(outcome, Lease)
+        if isinstance(outcome, Lost):
+            return False
+        self._lease = outcome
+        return True
 
     def begin_renewal(self) -> "Renewal | None":
         """Prepare a renewal to send in a batch, or return None if another thread is writing. Called by the renewer.
@@ -325,7 +328,9 @@ class LeaseTerm:
         """
         lease = self._lease
         version = self.register.version(self.name)
-        return bool(version == lease.version) or self._lease is not lease
+        if version == lease.version:
+            return True
+        return self._lease is not lease  # another thread has renewed the lease, which explains the new version
 
     @property
     def writing(self) -> bool:
@@ -447,7 +452,7 @@ class LeaseTerm:
         emit_event(self._on_event, Event(EventKind.RENEWAL_FAILED, self.name, self.fence, reason=str(exc)))
 
     def _end(self, reason: str) -> None:
-        self._end_reason = self._end_reason or self._stop_reason or reason
+        self._end_reason = self._end_reason or self._stop_reason or reason  # the earliest reason wins
         if self.crash_mark:
             self.crash_mark.remove()
         self.lost.wake()
@@ -456,7 +461,8 @@ class LeaseTerm:
         return self
 
     def __exit__(self, *exc: object) -> None:
-        if exc[:1] != (GeneratorExit,):
+        exc_type = exc[0] if exc else None
+        if exc_type is not GeneratorExit:
             self.resign()
         elif not sys.is_finalizing():
             # The garbage collector is closing a generator, possibly in the middle of a renewal. This thread may

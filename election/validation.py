@@ -14,7 +14,9 @@ MAX_SETTING_LENGTH = 16_384
 
 def is_number(value: object) -> TypeGuard[float]:
     """Return whether `value` is an int or a float, excluding bool and NaN."""
-    return isinstance(value, int | float) and not isinstance(value, bool) and value == value
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        return False
+    return value == value  # false only for NaN; `math.isnan` would overflow on a huge int
 
 
 def check_number(
@@ -37,10 +39,12 @@ def check_number(
         error: the exception class to raise.
     """
     in_range = is_number(value) and minimum <= value <= maximum and abs(value) != math.inf
-    if in_range and (isinstance(value, int) or not integer):
+    has_right_type = isinstance(value, int) or not integer
+    if in_range and has_right_type:
         return
+    kind = "an integer" if integer else "a number"
     bounds = f"of at least {minimum}" if maximum == math.inf else f"from {minimum} to {maximum}"
-    raise error(f"{setting} must be {'an integer' if integer else 'a number'} {bounds}, not {value!r}")
+    raise error(f"{setting} must be {kind} {bounds}, not {value!r}")
 
 
 def check_length(value: object, setting: str, *, error: ErrorType = BadPolicy) -> None:

@@ -70,8 +70,9 @@ def confirm_no_loss(register: FullRegister, seconds: float, drift: float) -> boo
         return True
     if not own.proves(current, needed):
         return False
+    expected = cell.version if cell else None
     with contextlib.suppress(StoreUnavailable):  # without a witness, the next process merely waits too
-        if register.swap(WITNESS_CELL, own.encode(), cell.version if cell else None) is not None:
+        if register.swap(WITNESS_CELL, own.encode(), expected) is not None:
             _last_stored[register] = own
     return True
 
