@@ -82,8 +82,10 @@ class AsyncBlock:
                 await self._finished.wait()
             except asyncio.CancelledError as exc:
                 cancelled = exc
-        if error := cancelled or self._error:
-            raise error
+        if cancelled:
+            raise cancelled
+        if self._error:
+            raise self._error
 
     def _hold(self) -> None:
         """Acquire the lock, hold it until the block exits, and release it. Runs on the block's thread."""
@@ -94,7 +96,7 @@ class AsyncBlock:
             self._term.__exit__(*self._exc_info)
         except BaseException as exc:  # noqa: BLE001 - re-raised in the task
             self._error = exc
-        self._signal(self._acquired)
+        self._signal(self._acquired)  # also after a failure, so that `enter` stops waiting
         self._signal(self._finished)
 
     def _signal(self, event: asyncio.Event) -> None:
@@ -110,7 +112,9 @@ open_blocks: dict[LeaseTerm, AsyncBlock] = {}
 
 def is_held_by_current_task(register: Register, name: str) -> bool:
     """Return whether the calling task holds the lease `name` in an `async with` block."""
-    wanted = asyncio.current_task(), name, register
-    return any(
-        (block.task, term.name, term.register) == wanted and term.valid for term, block in [*open_blocks.items()]
-    )
+    task = asyncio.current_task()
+    for term, block in list(open_blocks.items()):  # a copy, because other threads change it
+        is_same_lease = (term.name, term.register) == (name, register)
+        if block.task == task and is_same_lease and term.valid:
+            return True
+    return False

@@ -115,7 +115,8 @@ class Lock:
             raise TypeError(f"Unknown option {', '.join(unknown)}. {_BLOCKING_ADVICE}")
         if isinstance(timeout, bool):
             raise BadPolicy(f"timeout must be a duration, not {timeout}. {_BLOCKING_ADVICE}")
-        return self.wait_for(self.timeout if timeout is None else _checked_timeout(timeout))
+        seconds = self.timeout if timeout is None else _checked_timeout(timeout)
+        return self.wait_for(seconds)
 
     if not TYPE_CHECKING:
         release = MissingMethod("Use `with lock:`, or keep term = lock.acquire() and call term.resign()")
@@ -190,6 +191,7 @@ class Lock:
         await async_blocks.open_blocks[term].exit(*exc)
 
     def _exiting(self, term: LeaseTerm | None) -> LeaseTerm:
+        """Return the term of the block that is exiting, or raise if it was not found."""
         if term is None:
             raise RuntimeError(
                 f"{self.name}: cannot release the lock, because this block was entered in another thread or task and "

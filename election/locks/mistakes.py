@@ -33,7 +33,8 @@ def warn_of_deferred_body(lock_name: str, function: Callable[..., object], resul
 
     Only the result shows that. A decorator such as `async_to_sync` also wraps a coroutine, but runs it to its end.
     """
-    if kind := _kind_of_deferred_body(function, result):
+    kind = _kind_of_deferred_body(function, result)
+    if kind:
         message = (
             "%s returns %s, whose body runs after the lock %r is released. "
             "Take the lock inside the function, using `with` or `async with`"

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from election.record import Record, State
+from election.record import MAX_NUMBER, Record, State
 from election.rules import View
 
 SHARERS_KEY = "shared"
@@ -25,11 +25,12 @@ LAST_HOLD_KEY = "held_ms"
 def inherited_metadata(record: Record | None) -> dict[str, Any]:
     """Return the timestamps that a lock's next holder inherits from `record`, dropping invalid ones."""
     note = record.note if record else {}
-    return {
-        key: note[key]
-        for key in (LAST_SUCCESS_KEY, LAST_HOLD_KEY)
-        if type(note.get(key)) is int and 0 < note[key] < 2**53
-    }
+    inherited = {}
+    for key in (LAST_SUCCESS_KEY, LAST_HOLD_KEY):
+        timestamp = note.get(key)
+        if type(timestamp) is int and 0 < timestamp <= MAX_NUMBER:
+            inherited[key] = timestamp
+    return inherited
 
 
 def seems_held(first: View, view: View, wall_ms: int) -> bool:
@@ -63,9 +64,12 @@ def sharers(record: Record | None) -> frozenset[str]:
     if record is None or record.state is not State.HELD:
         return frozenset()
     by_holder = record.note.get(SHARERS_KEY)
-    # There is no entry for this holder if the metadata was copied from another holder's record.
-    names = by_holder.get(record.holder) if isinstance(by_holder, Mapping) else None
-    return frozenset(map(str, names)) if isinstance(names, list) else frozenset()
+    if not isinstance(by_holder, Mapping):
+        return frozenset()
+    names = by_holder.get(record.holder)  # missing if the metadata was copied from another holder's record
+    if not isinstance(names, list):
+        return frozenset()
+    return frozenset(map(str, names))
 
 
 def is_asked(record: Record) -> bool:
@@ -78,12 +82,17 @@ def after_reading(others: frozenset[str], me: str, found: Record | None) -> froz
 
     The sharers' own record lists all of them. If it was lost, an unknown sharer may have joined: add the placeholder.
     """
-    return (others | {UNLISTED_SHARERS}) if found is None or found.state is State.VACANT else sharers(found) - {me}
+    if found is None or found.state is State.VACANT:
+        return others | {UNLISTED_SHARERS}
+    return sharers(found) - {me}
 
 
 def with_me(others: frozenset[str], me: str) -> frozenset[str]:
     """Return the names to write while `me` shares the lease, using the placeholder if the list is full."""
-    return others | {me} if len(others - {UNLISTED_SHARERS}) < MAX_LISTED_SHARERS else others | {UNLISTED_SHARERS}
+    listed = others - {UNLISTED_SHARERS}
+    if len(listed) < MAX_LISTED_SHARERS:
+        return others | {me}
+    return others | {UNLISTED_SHARERS}
 
 
 def after_leaving(others: frozenset[str]) -> State | None:
@@ -95,4 +104,7 @@ def after_leaving(others: frozenset[str]) -> State | None:
 
 def shared_metadata(holder: str, names: Iterable[str], inherited: Mapping[str, Any], asked: bool) -> dict[str, Any]:
     """Return the metadata of a lease shared by `names`, who all write as `holder`."""
-    return {**inherited, SHARERS_KEY: {holder: sorted(names)}} | ({RESIGN_REQUESTED_KEY: True} if asked else {})
+    metadata = {**inherited, SHARERS_KEY: {holder: sorted(names)}}
+    if asked:
+        metadata[RESIGN_REQUESTED_KEY] = True
+    return metadata

@@ -50,13 +50,18 @@ def begin(lock: object, term: LeaseTerm, caller: FrameType) -> None:
     """Register a block that `caller` has entered."""
     _open_blocks[term] = Block(lock, term, threading.get_ident(), _suspendable_frame(caller), _is_exit_stack(caller))
     if not _is_called_by_a_pool(caller):
-        _enclosing_terms.set((*filter(_open_blocks.get, _enclosing_terms.get()), term))
+        _enclosing_terms.set((*_open_enclosing_terms(), term))
 
 
 def end(term: LeaseTerm) -> None:
     """Unregister the block of `term`."""
     _open_blocks.pop(term, None)
-    _enclosing_terms.set(tuple(filter(_open_blocks.get, _enclosing_terms.get())))
+    _enclosing_terms.set(_open_enclosing_terms())
+
+
+def _open_enclosing_terms() -> tuple[LeaseTerm, ...]:
+    """Return `_enclosing_terms` without those whose blocks have ended, possibly in another context."""
+    return tuple(filter(_open_blocks.get, _enclosing_terms.get()))
 
 
 def find_exiting_term(lock: object, caller: FrameType) -> LeaseTerm | None:
@@ -71,14 +76,28 @@ def find_exiting_term(lock: object, caller: FrameType) -> LeaseTerm | None:
        choose one that has lost its lease, because releasing that is harmless.
     """
     blocks = [block for block in list(_open_blocks.values()) if block.lock is lock]
+
+    # 1. The calling generator's own block.
     generator = _suspendable_frame(caller)
-    matches = [block for block in blocks if generator and block.generator == generator]
-    same_style = [block for block in blocks if block.via_exit_stack == _is_exit_stack(caller)] or blocks
-    matches = matches or sorted(
-        (block for block in same_style if block.encloses_caller()), key=lambda block: not block.generator
-    )
-    matches = matches or (blocks if len(blocks) == 1 else [block for block in blocks if not block.term.valid])
-    return matches[-1].term if matches else None
+    own = [block for block in blocks if generator and block.generator == generator]
+    if own:
+        return own[-1].term
+
+    # 2. This thread's innermost block.
+    same_style = [block for block in blocks if block.via_exit_stack == _is_exit_stack(caller)]
+    preferred = same_style or blocks
+    enclosing = [block for block in preferred if block.encloses_caller()]
+    outside_generators = [block for block in enclosing if not block.generator]
+    if outside_generators:
+        return outside_generators[-1].term
+    if enclosing:
+        return enclosing[-1].term
+
+    # 3. Another thread's block.
+    if len(blocks) == 1:
+        return blocks[0].term
+    lost = [block for block in blocks if not block.term.valid]
+    return lost[-1].term if lost else None
 
 
 def would_wait_for_itself(register: Register, name: str) -> bool:
@@ -89,12 +108,14 @@ def would_wait_for_itself(register: Register, name: str) -> bool:
     """
     thread_id = threading.get_ident()
     bound_to_thread = thread_id == threading.main_thread().ident or in_event_loop()
-    return any(
-        (block.thread, block.term.name, block.term.register) == (thread_id, name, register)
-        and block.term.valid
-        and (bound_to_thread or block.encloses_caller() or _is_on_stack(block))
-        for block in list(_open_blocks.values())
-    )
+    for block in list(_open_blocks.values()):
+        if block.thread != thread_id:
+            continue
+        term = block.term
+        holds_lease = (term.name, term.register) == (name, register) and term.valid
+        if holds_lease and (bound_to_thread or block.encloses_caller() or _is_on_stack(block)):
+            return True
+    return False
 
 
 def _is_on_stack(block: Block) -> bool:
@@ -114,8 +135,13 @@ def _close_generators() -> None:
     thread_id = threading.get_ident()
     blocks = [block for block in list(_open_blocks.values()) if block.thread == thread_id]
     term_by_frame_id = {block.generator[0]: block.term for block in blocks if block.generator}
-    for obj in gc.get_objects() if term_by_frame_id else ():
-        if type(obj) is GeneratorType and (term := term_by_frame_id.get(id(obj.gi_frame))):
+    if not term_by_frame_id:
+        return
+    for obj in gc.get_objects():  # a block has no reference to its generator: see `_suspendable_frame`
+        if type(obj) is not GeneratorType:
+            continue
+        term = term_by_frame_id.get(id(obj.gi_frame))
+        if term:
             obj.close()
             term.resign()
 
@@ -128,7 +154,9 @@ def _suspendable_frame(caller: FrameType) -> tuple[int, CodeType] | None:
     frame: FrameType | None = caller
     while frame and frame.f_globals.get("__name__") == "contextlib":
         frame = frame.f_back
-    return (id(frame), frame.f_code) if frame and frame.f_code.co_flags & _SUSPENDABLE_FLAGS else None
+    if frame and frame.f_code.co_flags & _SUSPENDABLE_FLAGS:
+        return id(frame), frame.f_code
+    return None
 
 
 def _is_exit_stack(caller: FrameType) -> bool:
@@ -138,9 +166,10 @@ def _is_exit_stack(caller: FrameType) -> bool:
 def _is_called_by_a_pool(caller: FrameType) -> bool:
     """Return whether a thread pool resumed `caller` directly, so that the thread moves on when it suspends."""
     frame: FrameType | None = caller
-    while frame and (
-        frame.f_code.co_flags & _SUSPENDABLE_FLAGS
-        or frame.f_globals.get("__name__") in ("contextlib", "concurrent.futures.thread", "threading")
-    ):
+    while frame:
+        is_suspendable = frame.f_code.co_flags & _SUSPENDABLE_FLAGS
+        is_plumbing = frame.f_globals.get("__name__") in ("contextlib", "concurrent.futures.thread", "threading")
+        if not is_suspendable and not is_plumbing:
+            return False
         frame = frame.f_back
-    return frame is None
+    return True

@@ -56,15 +56,19 @@ class BackupRenewer:
 
     def start(self, is_needed: Callable[[], bool]) -> None:
         """Run until `is_needed` returns False. Does nothing unless threads are monkey-patched."""
-        if real := real_threads():
+        real = real_threads()
+        if real:
             start_real_thread(real, lambda: self._run(real, is_needed))
 
     def _run(self, real: RealThreads, is_needed: Callable[[], bool]) -> None:
-        registers: dict[int, Any] = {}
+        registers: dict[int, Any] = {}  # this thread's copy of each register, by `id`; None if it cannot be copied
         while is_needed() and not is_exiting():
             real.sleep(CHECK_INTERVAL_SECONDS)
             for term in self._terms():
-                if not term.resigned and term.valid and self._now() >= term.retry_at(term.renew_at):
+                if term.resigned or not term.valid:
+                    continue
+                overdue_at = term.retry_at(term.renew_at)  # leave the first attempt to the regular renewer
+                if self._now() >= overdue_at:
                     self._renew(term, registers)
         if registers:
             for register in filter(None, registers.values()):
@@ -76,7 +80,10 @@ class BackupRenewer:
             if id(term.register) not in registers:
                 registers[id(term.register)] = _copy_register(term.register)
             register = registers[id(term.register)]
-            if register and term.renew_from_real_thread(register) and not self._warned:
+            if not register:
+                return
+            renewed = term.renew_from_real_thread(register)
+            if renewed and not self._warned:
                 self._warned = True
                 log.warning(
                     "%s: something blocks all greenlets of this process; a real thread is renewing its leases, but "

@@ -9,7 +9,8 @@ E = TypeVar("E", bound=BaseException)
 def arguments_of(error: BaseException) -> tuple[Any, ...]:
     """Return the arguments for `rebuild_error`. Unlike `args`, they include an `OSError`'s paths."""
     if isinstance(error, OSError):
-        return tuple(OSError.__reduce__(error)[1])
+        arguments = OSError.__reduce__(error)[1]  # what pickle would pass to the constructor
+        return tuple(arguments)
     return error.args
 
 

@@ -25,6 +25,7 @@ locks that OpenSSL takes while it creates a TLS context.
 """
 
 _generation = 0
+"""How many forks lie between this process and the one that imported this module."""
 _pid = getpid()
 _pid_check_lock = threading.Lock()
 _functions: list[Callable[[], object]] = []
@@ -111,9 +112,13 @@ def warn_if_uwsgi_will_fork() -> None:
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "masterpid"):  # the application may have its own module of that name
         return
-    if uwsgi.worker_id() or uwsgi.mule_id() or not (uwsgi.masterpid() or uwsgi.numproc > 1):
+    if uwsgi.worker_id() or uwsgi.mule_id():  # this process is already the result of the fork
         return
-    if not uwsgi.opt.keys() & {"py-call-osafterfork", "py-call-uwsgi-fork-hooks"}:
+    will_fork = uwsgi.masterpid() or uwsgi.numproc > 1
+    if not will_fork:
+        return
+    runs_fork_hooks = "py-call-osafterfork" in uwsgi.opt or "py-call-uwsgi-fork-hooks" in uwsgi.opt
+    if not runs_fork_hooks:
         text = "uWSGI will fork this process while threads are running, so workers may hang; set `lazy-apps = true`"
         warn_once(log, text, level=logging.ERROR)
 
@@ -137,7 +142,8 @@ def _after_fork() -> None:
     for function in _functions:
         function()
     for reference in _methods.keyrefs():  # a copy, because a callback may register or drop other owners
-        if (owner := reference()) is not None:
+        owner = reference()
+        if owner is not None:
             for method in _methods[owner]:
                 method(owner)
 

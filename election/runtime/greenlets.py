@@ -86,8 +86,13 @@ def _wait_at_exit(real: RealThreads) -> None:
         global _exiting
         _exiting = True
         end = time.monotonic() + EXIT_WAIT_SECONDS
-        while not all(forked() for forked in tuple(_running.values())) and time.monotonic() < end:
+        while _has_real_threads() and time.monotonic() < end:
             real.sleep(0.005)
+
+
+def _has_real_threads() -> bool:
+    """Return whether a real thread is running in this process, as opposed to the one that it was forked from."""
+    return any(not forked() for forked in tuple(_running.values()))
 
 
 def in_event_loop() -> bool:
@@ -96,10 +101,13 @@ def in_event_loop() -> bool:
     asyncio tracks the running loop per OS thread, so with greenlets the loop may belong to another greenlet.
     """
     asyncio: Any = sys.modules.get("asyncio.events")  # if it is not imported, no loop is running
-    if not asyncio or not asyncio._get_running_loop():
+    if not asyncio or not asyncio._get_running_loop():  # unlike `get_running_loop`, this does not raise
         return False
+    if not real_threads():
+        return True
+    # Each greenlet has its own stack, so the loop is ours only if its `run_forever` is among our callers.
     frame: FrameType | None = sys._getframe()
-    while frame and real_threads() and frame.f_code.co_name != "run_forever":
+    while frame and frame.f_code.co_name != "run_forever":
         frame = frame.f_back
     return frame is not None
 
@@ -112,11 +120,13 @@ def join_thread(thread: threading.Thread, seconds: float) -> None:
     try:
         thread.join(seconds)
     except BaseException as exc:
-        if not type(exc).__module__.startswith("eventlet.") or getattr(exc, "seconds", None) != seconds:
+        is_join_timeout = type(exc).__module__.startswith("eventlet.") and getattr(exc, "seconds", None) == seconds
+        if not is_join_timeout:
             raise
 
 
 def destroy_thread_hub() -> None:
     """Release gevent's resources for the calling real thread, which is about to exit."""
-    if gevent := sys.modules.get("gevent"):
+    gevent = sys.modules.get("gevent")
+    if gevent:
         gevent.get_hub().destroy(destroy_loop=True)

@@ -33,7 +33,7 @@ def loggers_under(prefixes: Collection[str]) -> list[logging.Logger]:
     ]
 
 
-@functools.lru_cache(maxsize=1000)  # bounded, because the arguments may be lock names without number
+@functools.lru_cache(maxsize=1000)  # bounded, because the arguments may include any number of different lock names
 def warn_once(log: logging.Logger, text: str, *args: Hashable, level: int = logging.WARNING) -> None:
     """Log a message unless this process has already logged it with the same arguments.
 

@@ -64,13 +64,18 @@ def override_machine(machine: FakeMachine, *, applies: Callable[[], bool]) -> It
 
 def current_fake_machine() -> FakeMachine | None:
     """Return the override that applies to the current thread, or None."""
-    return active_overrides[-1][0] if active_overrides and active_overrides[-1][1]() else None
+    if not active_overrides:
+        return None
+    machine, applies = active_overrides[-1]
+    return machine if applies() else None
 
 
 def new_thread(work: Callable[[], object], name: str) -> threading.Thread:
     """Return an unstarted daemon thread."""
     fake = current_fake_machine()
-    return fake.thread(work, name) if fake else threading.Thread(target=work, name=name, daemon=True)
+    if fake:
+        return fake.thread(work, name)
+    return threading.Thread(target=work, name=name, daemon=True)
 
 
 def new_lock() -> AbstractContextManager[Any]:

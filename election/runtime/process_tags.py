@@ -20,6 +20,7 @@ START_TIME_FIELD = 19
 """The position of `starttime` in /proc/PID/stat, after the command's name."""
 
 _own_tag = ProcessLocal(list[str])
+"""Holds this process's tag once it has been read. `ProcessLocal(_read_own_tag)` would read /proc at import."""
 
 
 def own_tag() -> str:
@@ -32,14 +33,17 @@ def own_tag() -> str:
 
 def is_alive(pid: int, tag: str) -> bool | None:
     """Return whether the process with this PID and tag exists, or None if that cannot be seen from here."""
-    if tag[:NAMESPACE_LENGTH] != own_tag()[:NAMESPACE_LENGTH] or not 0 < pid <= MAX_PID:
+    is_same_namespace = tag[:NAMESPACE_LENGTH] == own_tag()[:NAMESPACE_LENGTH]
+    if not is_same_namespace or not 0 < pid <= MAX_PID:
         return None
     if pid == os.getpid():
         return tag == own_tag()
     try:
         return _read_start(pid) == tag[NAMESPACE_LENGTH:]
     except OSError:
-        return False if _is_unused(pid) else None
+        if _is_unused(pid):
+            return False
+        return None
 
 
 def _is_unused(pid: int) -> bool:
@@ -65,10 +69,13 @@ def _read_own_tag() -> str:
 def _read_start(pid: int) -> str:
     """Return the digest of a process's start time. It is empty for a zombie, which has exited."""
     with open(f"/proc/{pid}/stat", "rb") as file:
-        fields = file.read().rpartition(b")")[2].split()
+        fields = file.read().rpartition(b")")[2].split()  # skip the command's name, which may contain anything
     if len(fields) <= START_TIME_FIELD:
         raise OSError(f"/proc/{pid}/stat is incomplete")
-    return "" if fields[0] == b"Z" else _digest(fields[START_TIME_FIELD], START_LENGTH)
+    state = fields[0]
+    if state == b"Z":
+        return ""
+    return _digest(fields[START_TIME_FIELD], START_LENGTH)
 
 
 def _digest(data: bytes, length: int) -> str:

@@ -98,7 +98,7 @@ class FaultyStore:
         self._delayed: list[tuple[int, str, bytes, Any]] = []
         self._name = uuid.uuid4().hex
         self._lock = ProcessLocal(threading.RLock)
-        self._subscriptions = ProcessLocal(dict[str, dict["FaultyHints", None]])
+        self._subscriptions = ProcessLocal(dict[str, dict["FaultyHints", None]])  # name -> an ordered set
 
     @property
     def lock(self) -> threading.RLock:
@@ -127,13 +127,15 @@ class FaultyStore:
         """Simulate a restart: drop all cells and delayed writes, and reset the version counter and uptime."""
         self.cells.clear()
         self._delayed.clear()
-        self._lossy, self._started_at = False, self._clock.now()
+        self._started_at = self._clock.now()
+        self._lossy = False
         self._epoch += 1
         self._versions = itertools.count(1)
 
     def restore(self, cells: Mapping[str, Cell]) -> None:
         """Restore a backup, which starts a new generation. `cells` is an earlier copy of `self.cells`."""
-        self._lossy, self._started_at = False, self._clock.now()
+        self._started_at = self._clock.now()
+        self._lossy = False
         self._epoch += 1
         self.cells = {name: Cell(cell.data, (self._epoch, next(self._versions))) for name, cell in cells.items()}
 
@@ -145,7 +147,10 @@ class FaultyStore:
         """Apply the delayed writes in order, and return how many succeeded."""
         delayed = self._delayed
         self._delayed = []
-        landed = sum(self._swap(name, data, expected) is not None for _, name, data, expected in delayed)
+        landed = 0
+        for _epoch, name, data, expected in delayed:
+            if self._swap(name, data, expected) is not None:
+                landed += 1
         self._send_hints()
         return landed
 
@@ -174,7 +179,8 @@ class FaultyStore:
 
     def _swap(self, name: str, data: bytes, expected: tuple[int, int] | None) -> tuple[int, int] | None:
         cell = self.cells.get(name)
-        if expected != (cell.version if cell else None):
+        current = cell.version if cell else None
+        if expected != current:
             return None
         version = (self._epoch, next(self._versions))
         self.cells[name] = Cell(data, version)

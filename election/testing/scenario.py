@@ -19,6 +19,7 @@ from election.cell import ask_to_resign, forget, read_record
 from election.clock import Clock
 from election.errors import BadRecord, StoreUnavailable
 from election.lease import LeasePolicy
+from election.record import Record
 from election.register import Cell
 from election.renewer import LeaseRenewer
 from election.term import RESIGN_REQUESTED, LeaseTerm
@@ -45,8 +46,9 @@ class _Member:
             self.link, NAME, policy, clock=clock, renew_with=lambda _register, term: self.renewer.add(term)
         )
         self.term: LeaseTerm | None = None
-        self.alive = self.willing = True
-        self.paused = 0
+        self.alive = True
+        self.willing = True
+        self.paused = 0  # a count, because pauses can overlap
         self.error = ""
 
     @property
@@ -58,7 +60,9 @@ class _Member:
         try:
             self.renewer.renew_due()
             if not self.valid and self.willing:
-                self.term = self.candidate.attempt() or self.term
+                term = self.candidate.attempt()
+                if term:
+                    self.term = term
         except (StoreUnavailable, BadRecord) as exc:
             self.error = f"{type(exc).__name__}: {exc}"
 
@@ -120,8 +124,9 @@ class Scenario:
                 self._policy = LeasePolicy(self._policy.ttl, float(drift))
             case ("store", "age", seconds):
                 self.store = FaultyStore(self.clock, float(seconds))
-            case ("clock", who, rate, *offset):
-                self._clocks[who] = float(rate), float(*offset or (0,))
+            case ("clock", who, rate, *rest):
+                offset = rest or ["0"]
+                self._clocks[who] = float(rate), float(*offset)
             case ("join",):
                 self._join()
             case ("tick", seconds):
@@ -137,8 +142,10 @@ class Scenario:
 
     def _affect_member(self, *words: str) -> None:
         match words:
-            case (("cut" | "heal"), *_, who):
-                self.members[who].link.cut = words[0] == "cut"
+            case ("cut", *_, who):
+                self.members[who].link.cut = True
+            case ("heal", *_, who):
+                self.members[who].link.cut = False
             case ("kill", who):
                 self.members[who].alive = False
             case ("pause", who):
@@ -147,8 +154,10 @@ class Scenario:
                 self.members[who].paused -= 1
             case ("pause", who, ("before" | "after") as when, "swap", "for", seconds):
                 self._pause_around_swap(self.members[who], when, float(seconds))
-            case ("resign" | "stand", who):
-                self._set_willing(self.members[who], words[0] == "stand")
+            case ("resign", who):
+                self._set_willing(self.members[who], willing=False)
+            case ("stand", who):
+                self._set_willing(self.members[who], willing=True)
             case _:
                 self._fail_swap(*words)
 
@@ -198,7 +207,8 @@ class Scenario:
     def _assert(self, *words: str) -> None:
         match words:
             case ("leader?", *who):
-                _assert_equal(" ".join(m.who for m in self._leaders()) or "none", " ".join(who))
+                leaders = " ".join(member.who for member in self._leaders())
+                _assert_equal(leaders or "none", " ".join(who))
             case ("valid?", who, answer):
                 _assert_equal(self.members[who].valid, answer)
             case ("asked?", who, answer):
@@ -208,11 +218,12 @@ class Scenario:
                 _assert_equal(bool(self.members[who].error), answer)
             case ("state?", answer):
                 record, _ = read_record(self.store.link(), NAME)
-                _assert_equal("none" if record is None else "foreign" if record.foreign else record.state.value, answer)
+                _assert_equal(_state_word(record), answer)
             case ("fence", ("grew?" | "kept?") as how):
                 before = self._fence
                 self._fence = max((term.fence for term in self.verifier.terms), default=0)
-                assert (self._fence > before) is (how == "grew?"), f"the fence was {before} and is now {self._fence}"
+                outcome = "grew?" if self._fence > before else "kept?"
+                assert outcome == how, f"the fence was {before} and is now {self._fence}"
             case _:
                 raise ValueError("unknown step")
 
@@ -249,6 +260,8 @@ class Scenario:
                 self.verifier.end(member.term.fence, now)
 
     def _pause_around_swap(self, member: _Member, when: str, seconds: float) -> None:
+        """Pause the member at its next swap. `when` names the hook of its link: "before" or "after"."""
+
         def pause(method: str) -> None:
             if method.startswith("swap"):  # `swap` or `swap_many`
                 setattr(member.link, when, lambda _method: None)
@@ -265,6 +278,15 @@ def _paused(member: _Member) -> Iterator[None]:
     member.paused -= 1
 
 
+def _state_word(record: Record | None) -> str:
+    if record is None:
+        return "none"
+    if record.foreign:
+        return "foreign"
+    return record.state.value
+
+
 def _assert_equal(found: bool | str, wanted: str) -> None:
-    found = found if isinstance(found, str) else "yes" if found else "no"
+    if isinstance(found, bool):
+        found = "yes" if found else "no"
     assert found == wanted, f"it is {found}"

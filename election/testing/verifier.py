@@ -54,8 +54,9 @@ class Verifier:
             assert known.who == claim.who, f"two leaders with one fence: {known} and {claim}"
             claim = replace(known, since=min(known.since, claim.since), until=max(known.until, claim.until))
         self._terms[claim.fence] = claim
-        place = bisect.bisect(self._fences, claim.fence)
-        for earlier, later in itertools.pairwise(self._fences[max(0, place - 2) : place + 1]):
+        index = bisect.bisect_left(self._fences, claim.fence)
+        with_neighbours = self._fences[max(0, index - 1) : index + 2]
+        for earlier, later in itertools.pairwise(with_neighbours):
             self._compare(self._terms[earlier], self._terms[later])
 
     def _compare(self, earlier: Claim, later: Claim) -> None:
