@@ -107,12 +107,14 @@ def with_own_options(parts: SplitResult) -> SplitResult:
         ValueError: An option has no safe translation, or contradicts another.
     """
     family = own_scheme(parts.scheme).partition("+")[0]
-    if family in _POSTGRESQL + _MYSQL and "@" in parts.path and "@" not in parts.netloc:
+    login_ends_in_path = "@" in parts.path and "@" not in parts.netloc
+    if family in _POSTGRESQL + _MYSQL and login_ends_in_path:
         raise ValueError(UNESCAPED_PASSWORD_HINT)  # `user:12/34@host` would be port 12 of the host `user`
     if family in _POSTGRESQL:
         fields = _own_fields(parts, POSTGRESQL_CLIENT_OPTIONS, {})
         _reject_contradictions(fields, "schema", "sslrootcert", "sslcrl", "channel_binding", "ssl_min_protocol_version")
-        return parts._replace(query="&".join(merge_postgresql_tls(_translate_schema(fields))))
+        fields = merge_postgresql_tls(_translate_schema(fields))
+        return parts._replace(query="&".join(fields))
     if family in _MYSQL:
         fields = _own_fields(parts, MYSQL_CLIENT_OPTIONS, MYSQL_OPTION_ALIASES)
         _reject_contradictions(fields, "socket", "ca")
@@ -121,7 +123,8 @@ def with_own_options(parts: SplitResult) -> SplitResult:
         fields = _own_fields(parts, REDIS_CLIENT_OPTIONS, REDIS_OPTION_ALIASES)
         _reject_contradictions(fields, "db", "username", "password")
         _reject_contradictions(fields, "ssl_check_hostname", "ssl_ca_certs", "ssl_min_version")
-        return _move_login(parts._replace(query="&".join(merge_redis_tls(fields))))
+        fields = merge_redis_tls(fields)
+        return _move_login(parts._replace(query="&".join(fields)))
     return parts
 
 

@@ -37,7 +37,7 @@ FALLBACK_WAIT_SECONDS = 0.25
 SHARED_LOGIN_SECONDS = 1.0
 """How long one thread's login may delay the others, which wait to see whether it is rejected."""
 SHARED_FALLBACK_SECONDS = 3.0
-"""The same while the provider has not returned. By then, one of ordinary speed has supplied a new login."""
+"""The same while the provider is still running. It is long enough for an ordinary provider to supply a new login."""
 MAX_WAIT_SECONDS = 10.0
 """How long a call may delay a connection that has no other login."""
 HUNG_CALL_SECONDS = 60.0
@@ -55,7 +55,8 @@ RDS_PROXY_WRONG_PASSWORD = "password that was provided for the role"
 _REJECTION = re.compile(
     f"authentication failed|access denied for|invalid password|access token|{RDS_PROXY_WRONG_PASSWORD}", re.I
 )
-"""Drivers report a rejected login as text. After a miss, it is the next connection that gets the new login."""
+"""Drivers report a rejected login only as text. If this misses one, the new login is not tried until the next
+connection."""
 _MISSING_ARGUMENT = re.compile(r"\(\) missing \d+ required [\w-]+ arguments?: '(\w+)'")
 """Python's message for a call with too few arguments. The group is the first missing one."""
 
@@ -165,7 +166,10 @@ class LoginSource:
             else:
                 self._has_logged_in = True
                 return connection
-            if is_retry or self._login_after(login) == login:
+            if is_retry:
+                break
+            next_login = self._login_after(login)
+            if next_login == login:
                 break
         # Raised outside of the `except` block, because the driver's error may hold the password.
         message = f"{rejection} (the login is from {OPTION}={self.name})"
@@ -200,7 +204,9 @@ class LoginSource:
         """Wait for the provider's login. If there is an earlier one to use, wait only briefly and do not raise."""
         if self.name not in _last_logins:
             self._wait_for(call)
-        elif call.wait(FALLBACK_WAIT_SECONDS) and call.problem != self._logged_problem:
+            return
+        has_ended = call.wait(FALLBACK_WAIT_SECONDS)
+        if has_ended and call.problem != self._logged_problem:
             self._logged_problem = call.problem
             if call.problem:
                 log.warning("using the last login, because %s=%s %s", OPTION, self.name, call.problem)
@@ -289,7 +295,9 @@ def _lacks_own_argument(provider: Any, error: BaseException) -> bool:
 
     The signature alone proves nothing, because a decorator may supply the arguments.
     """
-    missing = isinstance(error, TypeError) and _MISSING_ARGUMENT.search(str(error))
+    if not isinstance(error, TypeError):
+        return False
+    missing = _MISSING_ARGUMENT.search(str(error))
     if not missing:
         return False
     called = provider
@@ -318,7 +326,7 @@ def _log_in(open_with: Callable[[ProvidedLogin], C], login: ProvidedLogin) -> C:
         rejection = _describe_rejection(exc, login.password)
         if not rejection:
             raise
-    raise LoginRejected(rejection, login)
+    raise LoginRejected(rejection, login)  # outside of the `except` block, because `exc` may hold the password
 
 
 def _describe_rejection(error: Exception, password: str) -> str:

@@ -20,7 +20,8 @@ def default_store() -> str:
     Raises:
         BadStoreURL: The variable is too long, or it is unset and the user has no home directory.
     """
-    if url := os.environ.get("POLITICS_STORE"):
+    url = os.environ.get("POLITICS_STORE")
+    if url:
         check_length(url, "$POLITICS_STORE", error=BadStoreURL)
         return trim_url(url) or url  # empty quotes must be reported, not taken for an unset variable
     import platformdirs  # lazily, because most applications configure a store
@@ -51,14 +52,7 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
     if store is not None and servers is not None:
         raise BadStoreURL(f"Both the store {redacted(store)!r} and the servers {servers!r} are given. Pass only one")
     if servers is not None:
-        listed = [servers] if isinstance(servers, str) else servers
-        if not listed or not all(isinstance(server, str) and server.strip() for server in listed):
-            hint = ". Check for an unset variable" if "" in servers else ""
-            raise BadStoreURL(f"servers must be a list such as ['localhost:11211'], not {servers!r}{hint}")
-        if listed is servers and (joined := next((item for item in listed if re.search(r"\w[;\s]+[\w\[]", item)), "")):
-            # Older releases read this as one host name, so splitting it would disagree with them. Commas always split.
-            raise BadStoreURL(f"{joined!r} is not host:port. Give each server as a separate list item")
-        store = "memcached://" + ",".join(listed)
+        store = _memcached_url(servers)
     if store is not None and not isinstance(store, str) and not hasattr(store, "swap"):
         raise BadStoreURL(
             f"store must be a URL as a string, or a Register, not the {type(store).__name__} {redacted(store)!r}"
@@ -70,6 +64,21 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
         if not os.environ.get("POLITICS_STORE"):
             notices.log_default_store()
     return store
+
+
+def _memcached_url(servers: Sequence[str]) -> str:
+    """Return the store URL for the `servers` of `choose_store`. Raises `BadStoreURL`."""
+    listed = [servers] if isinstance(servers, str) else servers
+    if not listed or not all(isinstance(server, str) and server.strip() for server in listed):
+        hint = ". Check for an unset variable" if "" in servers else ""
+        raise BadStoreURL(f"servers must be a list such as ['localhost:11211'], not {servers!r}{hint}")
+    if not isinstance(servers, str):
+        for item in servers:
+            # Older releases read `a b` or `a;b` as one host name, so splitting it would disagree with them.
+            # Commas always split.
+            if re.search(r"\w[;\s]+[\w\[]", item):
+                raise BadStoreURL(f"{item!r} is not host:port. Give each server as a separate list item")
+    return "memcached://" + ",".join(listed)
 
 
 def choose_lock_store(store: str | Register | None, name: str) -> str | Register:
@@ -92,7 +101,9 @@ def open_store(store: str | Register) -> Register:
 
 def open_shared_store(store: str | Register) -> Register:
     """Like `open_store`, but cached by URL, so that callers share connections and the renewal thread."""
-    return _open_once(store) if isinstance(store, str) and not current_fake_machine() else open_store(store)
+    if isinstance(store, str) and not current_fake_machine():
+        return _open_once(store)
+    return open_store(store)
 
 
 _open_once = functools.cache(open_register)

@@ -36,7 +36,7 @@ def parse_settings(parts: SplitResult, options: dict[str, str], default_port: in
     Raises:
         ValueError: An address or option is invalid.
     """
-    timeout = pop_timeout(options, 1)
+    timeout = pop_timeout(options, default=1)
     userinfo, _, hosts = parts.netloc.rpartition("@")
     user, _, password = userinfo.partition(":")
     endpoints = [address(part, default_port) for part in hosts.split(",")]
@@ -86,7 +86,8 @@ class EnsembleRegister(BatchRegister, Generic[C]):
 
     def _next_connection(self) -> C:
         """Return an unopened connection to the current endpoint."""
-        return self._new_connection(*self.endpoints[self._endpoint_index % len(self.endpoints)])
+        host, port = self.endpoints[self._endpoint_index % len(self.endpoints)]
+        return self._new_connection(host, port)
 
     def _connect(self) -> C:
         """Return a prepared connection to the first server that responds."""
@@ -119,5 +120,6 @@ class EnsembleRegister(BatchRegister, Generic[C]):
     def close(self) -> None:
         """Close the connections, if this process opened them."""
         self._listener.close()
-        if holder := self._holder.peek():
+        holder = self._holder.peek()
+        if holder:
             holder.close()

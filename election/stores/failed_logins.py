@@ -98,7 +98,9 @@ class LoginGate:
             login = latest_login()
             last = self._rejection
             if last:
-                was_just_rejected = last is not rejection_on_arrival and last.login == login_on_arrival
+                rejected_while_waiting = last is not rejection_on_arrival
+                was_just_rejected = rejected_while_waiting and last.login == login_on_arrival
+                # `is`, not `==`: a token that the provider has returned again does not back off.
                 is_backing_off = last.login is login and uptime() < last.retry_at
                 if was_just_rejected or is_backing_off:
                     raise LoginRejected(last.message, last.login)

@@ -30,7 +30,9 @@ class LastUse:
         before = self._at
         self._at = time.monotonic()
         pause = self._at - before
-        return pause > IDLE_CHECK_SECONDS and (pause > MAX_IDLE_SECONDS or readable())
+        if pause <= IDLE_CHECK_SECONDS:
+            return False
+        return pause > MAX_IDLE_SECONDS or readable()
 
 
 class _Connection(Protocol):

@@ -16,10 +16,19 @@ def install_command(extra: str) -> str:
     repository, and the package index may have an unrelated project of the same name.
     """
     checkout = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-    command = [*_installer(), *(_requirements(extra) or [f"{checkout}[{extra}]"])]
-    if sys.platform == "win32":  # cmd.exe only understands double quotes, and treats a bare > as a redirect
-        return " ".join(word if re.fullmatch(r"[\w.:\\/-]+", word) else f'"{word}"' for word in command)
+    installer = _installer()
+    packages = _requirements(extra) or [f"{checkout}[{extra}]"]
+    command = installer + packages
+    if sys.platform == "win32":
+        return " ".join(map(_quote_for_windows, command))
     return shlex.join(command)
+
+
+def _quote_for_windows(word: str) -> str:
+    """cmd.exe only understands double quotes, and treats a bare > as a redirect."""
+    if re.fullmatch(r"[\w.:\\/-]+", word):
+        return word
+    return f'"{word}"'
 
 
 def check_versions(extra: str) -> None:
@@ -27,7 +36,8 @@ def check_versions(extra: str) -> None:
 
     An old library often imports without an error and fails later. One without metadata, as in a frozen program, passes.
     """
-    if outdated := _outdated(extra):
+    outdated = _outdated(extra)
+    if outdated:
         raise ImportError(outdated)
 
 
@@ -36,18 +46,24 @@ def _outdated(extra: str) -> str:
     import importlib.metadata
 
     for requirement in _requirements(extra):
-        if bound := re.match(r"([\w.-]+).*>=([\d.]+)", requirement):
-            with contextlib.suppress(importlib.metadata.PackageNotFoundError):
-                installed = importlib.metadata.version(bound[1]) or ""
-                if _release(installed) and _release(installed) < _release(bound[2]):
-                    return f"{bound[1]} {installed} is too old"
+        bound = re.match(r"([\w.-]+).*>=([\d.]+)", requirement)
+        if not bound:
+            continue
+        library, minimum = bound.groups()
+        with contextlib.suppress(importlib.metadata.PackageNotFoundError):
+            installed = importlib.metadata.version(library) or ""
+            if _release(installed) and _release(installed) < _release(minimum):
+                return f"{library} {installed} is too old"
     return ""
 
 
 def _release(version: str) -> list[int]:
     """Return the leading numbers of a version, without trailing zeros: [5, 1] for `5.1.0rc1`."""
     numbers = re.match(r"\d+(\.\d+)*", version)
-    return [int(number) for number in re.sub(r"(\.0+)+$", "", numbers[0]).split(".")] if numbers else []
+    if not numbers:
+        return []
+    significant = re.sub(r"(\.0+)+$", "", numbers[0])
+    return [int(number) for number in significant.split(".")]
 
 
 def _requirements(extra: str) -> list[str]:
@@ -57,7 +73,9 @@ def _requirements(extra: str) -> list[str]:
         needed = importlib.metadata.requires("politics") or []
     except importlib.metadata.PackageNotFoundError:  # running from a checkout that is not installed
         needed = []
-    return [text.partition(";")[0].strip() for text in needed if re.search(rf"extra == .{extra}.$", text)]
+    # Each one looks like `redis>=6.4; extra == "redis"`, with either kind of quotes.
+    of_extra = [text for text in needed if re.search(rf"extra == .{extra}.$", text)]
+    return [text.partition(";")[0].strip() for text in of_extra]
 
 
 def _installer() -> list[str]:

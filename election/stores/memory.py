@@ -39,7 +39,8 @@ class MemoryRegister(FullRegister):
         local = self._process.get()
         with local.lock:
             cell = self._cells.get(name)
-            if expected != (cell.version if cell else None):
+            current = cell.version if cell else None
+            if expected != current:
                 return None
             version = next(self._versions)
             self._cells[name] = Cell(data, version)

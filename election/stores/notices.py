@@ -65,7 +65,7 @@ def log_default_store() -> None:
 
 
 def log_local_lock(name: str, default_url: str) -> None:
-    """Log that a lock uses the default file. Only the first lock is named, because names may be without number."""
+    """Log that a lock uses the default file. Only the first lock is named, because a program may use very many."""
     if not current.worker_store:
         log_default_store()
     elif not current.has_warned_of_lock:

@@ -4,7 +4,7 @@ import contextlib
 import logging
 import random
 import threading
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol
 
 from election.clock import SystemClock
@@ -12,8 +12,10 @@ from election.errors import StoreUnavailable
 from election.retries import backoff
 from election.runtime.forks import ProcessLocal, fork_detector
 
-FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 30.0
-"""Upper bounds of the reconnect delay: after the first failure, and after many."""
+FIRST_RETRY_SECONDS = 0.1
+"""The longest reconnect delay after the first failure."""
+MAX_RETRY_SECONDS = 30.0
+"""The longest reconnect delay after many failures."""
 STABLE_SECONDS = 1.0
 """How long a stream must last to reset the backoff. A server may accept a subscription and then end it immediately."""
 
@@ -76,7 +78,8 @@ class HintListener:
 
     def close(self) -> None:
         """Stop the thread, if this process started it. No watch is live afterwards."""
-        if state := self._state.peek():
+        state = self._state.peek()
+        if state:
             with state.lock:
                 listener = state.listener
                 state.listener = None
@@ -129,8 +132,10 @@ class _ListenerThread:
         with self._lock:
             watches = self._watches.get(watch.name, set())
             watches.discard(watch)
-            if not watches and self._watches.pop(watch.name, None) is not None and self._stream:
-                self._stream.forget(watch.name)
+            if not watches and watch.name in self._watches:
+                del self._watches[watch.name]
+                if self._stream:
+                    self._stream.forget(watch.name)
             last = not self._watches
         if last:
             self.end()
@@ -138,7 +143,8 @@ class _ListenerThread:
     def end(self) -> None:
         with self._lock:
             self.stop.set()
-            self.live, stream = False, self._stream
+            stream = self._stream
+            self.live = False
         if stream:
             stream.close()
 
@@ -156,13 +162,10 @@ class _ListenerThread:
             try:
                 stream = self._connect()
                 with contextlib.closing(stream):
-                    with self._lock:
-                        self._stream = None if self.stop.is_set() else stream
-                        for name in self._watches:
-                            stream.want(name)
-                    for names in stream if self._stream else ():
+                    for names in self._subscribe(stream):
                         self.live = not self.stop.is_set()
-                        live_since = clock.now() if live_since is None else live_since
+                        if live_since is None:
+                            live_since = clock.now()
                         self._notify(names)
             except StoreUnavailable as exc:
                 log.debug("change notifications are unavailable: %s", exc)
@@ -174,6 +177,17 @@ class _ListenerThread:
             failures = 1 if stable else failures + 1
             delay = backoff(failures, random.random(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
             clock.wait(self.stop, delay)
+
+    def _subscribe(self, stream: HintStream) -> Iterable[Collection[str] | None]:
+        """Subscribe a new stream to the watched names, and return its notifications.
+
+        There are none if `end` was called while it connected, because then nothing would end the iteration.
+        """
+        with self._lock:
+            self._stream = None if self.stop.is_set() else stream
+            for name in self._watches:
+                stream.want(name)
+        return stream if self._stream else ()
 
     def _notify(self, names: Collection[str] | None) -> None:
         with self._lock:

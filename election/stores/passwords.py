@@ -15,8 +15,11 @@ _NEXT_OPTION = re.compile(
     r"&(?:ssl[\w-]*|host|hostaddr|port|user|db|dbname|\w*timeout|ca|cert|key|socket|durable|prefix|replicas"
     r"|sentinel_username)="
 )
+"""The start of a known option. Only that ends a password in a query, which may contain an unescaped `&`."""
 _SCHEME = re.compile(r"""[\s"']*(?:b["'])?(?:jdbc:)?([\w+]+)://""")
+"""A URL's scheme, also in quotes or in the `repr` of bytes."""
 _USER_AT_HOST = re.compile(r"[^:@]*@[^:@]*:\d+[/?,]")
+"""`user@host:port/`, which has no password."""
 _FILE = re.compile(r"""[\s"']*(?:sqlite|memory):""")
 
 
@@ -24,13 +27,15 @@ def redacted(url: object) -> object:
     """Return `url` with `***` for each password. An object whose `repr` contains a password becomes a string."""
     text = url if isinstance(url, str) else repr(url)
     spans = _password_spans(text)
+    if not spans:
+        return url
     shown = ""
     position = 0
     for start, end in spans:
         if start >= position:
             shown += text[position:start] + "***"
         position = max(position, end)
-    return shown + text[position:] if spans else url
+    return shown + text[position:]
 
 
 def describe_url_error(url: object, exc: Exception) -> object:
@@ -39,25 +44,32 @@ def describe_url_error(url: object, exc: Exception) -> object:
     for start, end in _password_spans(text):
         if not _SCHEME.match(text):
             return NOT_A_URL_HINT
-        if text[end : end + 1] == "@":
+        before = text[:start]
+        if text.startswith("@", end):  # `user:password@host`
             delimiters = "/?#@:[]"
-        elif re.search(r"[?&]\w+=\Z", text[:start]) and "?" in text[:start]:
+        elif "?" in before and re.search(r"[?&]\w+=\Z", before):  # `?password=...`
             delimiters = "#@&"
         else:
             return NOT_A_URL_HINT
-        if re.search(rf"[^!-~]|[{re.escape(delimiters)}]", text[start:end]):
+        needs_escaping = rf"[^!-~]|[{re.escape(delimiters)}]"  # anything but visible ASCII, or a delimiter
+        if re.search(needs_escaping, text[start:end]):
             return UNESCAPED_PASSWORD_HINT
     return exc
 
 
 def _password_spans(text: str) -> list[tuple[int, int]]:
     """Return where passwords may be, in order. Unescaped ones can contain anything, so spans err on the long side."""
-    spans = [span] if (span := _userinfo_password(text)) else []
-    position = 0
-    while key := PASSWORD_KEY.search(text, position):
-        following = _NEXT_OPTION.search(text, key.end()) if "?" in text[: key.start()] else None
-        position = following.start() if following else len(text)
-        spans.append((key.end(), position))
+    spans = []
+    in_userinfo = _userinfo_password(text)
+    if in_userinfo:
+        spans.append(in_userinfo)
+    key = PASSWORD_KEY.search(text)
+    while key:
+        is_in_query = "?" in text[: key.start()]
+        next_option = _NEXT_OPTION.search(text, key.end()) if is_in_query else None
+        end = next_option.start() if next_option else len(text)
+        spans.append((key.end(), end))
+        key = PASSWORD_KEY.search(text, end)
     return sorted(spans)
 
 
@@ -70,8 +82,11 @@ def _userinfo_password(text: str) -> tuple[int, int] | None:
         return None
     if _USER_AT_HOST.match(text, start, at) and "?" in text[start:at]:
         return None  # the colon starts a port, and the last @ is in an option
-    if (colon := text.find(":", start, at)) >= 0:
+    colon = text.find(":", start, at)
+    if colon >= 0:
         return colon + 1, at
-    # redis-cli reads `redis://password@host`, and Oracle's tools read `user/password@host`.
-    bare = scheme[1].startswith(("redis", "valkey")) and "/" not in text[start:at] if scheme else "/" in text[1:at]
-    return (start, at) if bare else None
+    if scheme:  # redis-cli reads `redis://password@host`
+        has_password = scheme[1].startswith(("redis", "valkey")) and "/" not in text[start:at]
+    else:  # Oracle's tools read `user/password@host`
+        has_password = "/" in text[1:at]
+    return (start, at) if has_password else None

@@ -21,7 +21,9 @@ class PrefixedRegister(FullRegister):
 
     def __init__(self, store: Register, prefix: str) -> None:
         if not re.fullmatch(PREFIX_PATTERN, prefix):
-            hint = "" if prefix and "$" not in prefix else ". Check for an unset or unexpanded variable"
+            hint = ""
+            if not prefix or "$" in prefix:
+                hint = ". Check for an unset or unexpanded variable"
             raise ValueError(f"prefix must be 1 to 32 letters, digits, '.', '-' or '_', not {prefix!r}{hint}")
         self.store = with_default_methods(store)
         self.prefix = prefix
@@ -30,10 +32,12 @@ class PrefixedRegister(FullRegister):
     def _key(self, name: str) -> str:
         """Return the name of the underlying cell. A name that would exceed the length limit ends in a hash instead."""
         room = MAX_NAME_BYTES - len(prefixed(self.prefix, ""))
-        if len(raw := name.encode()) > room:
+        raw = name.encode()
+        if len(raw) > room:
             separator = "~" if name.isprintable() else "\t"  # an internal name must stay out of `names`
             digest = hashlib.sha256(raw).hexdigest()[:_DIGEST_LENGTH]
-            name = raw[: room - _DIGEST_LENGTH - 1].decode(errors="ignore") + separator + digest
+            suffix = separator + digest
+            name = raw[: room - len(suffix)].decode(errors="ignore") + suffix
         return prefixed(self.prefix, name)
 
     def identity(self) -> str:

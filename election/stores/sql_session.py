@@ -68,7 +68,8 @@ class SessionRegister(BatchRegister, Generic[S]):
                 holder.disconnect_if_dead()
                 if holder.stale:  # a new generation may mean a different server or table, so validate it
                     holder.disconnect()
-                holder.connection = holder.connection or self._open()
+                if not holder.connection:
+                    holder.connection = self._open()
                 yield holder.connection
             except BaseException:
                 holder.disconnect()
@@ -88,14 +89,16 @@ class SessionRegister(BatchRegister, Generic[S]):
                 return session
             except StoreUnavailable as exc:
                 errors.append(exc)
-        text = "; ".join(dict.fromkeys(map(str, errors)))
+        distinct_messages = dict.fromkeys(map(str, errors))
+        text = "; ".join(distinct_messages)
         raise StoreUnavailable(text, permanent=all(error.permanent for error in errors)) from errors[-1]
 
     def _record_generation(self, generation: str, version: bytes) -> Version:
         """Record `generation` as current, and return the full version of a row just read or written in it."""
         holder = self._holder.get()
-        if generation != holder.generation_seen[0]:
-            holder.stale = holder.generation_seen[0] is not None
+        previous, _seen_at = holder.generation_seen
+        if generation != previous:
+            holder.stale = previous is not None
             holder.generation_seen = generation, self._clock.now()
         return generation, version
 
@@ -105,9 +108,14 @@ class SessionRegister(BatchRegister, Generic[S]):
 
     def remembers(self, seconds: float) -> bool:
         """Return whether this process has seen the current generation for longer than `seconds`."""
-        return self._current_generation() != "" and self._clock.now() - self._holder.get().generation_seen[1] > seconds
+        if self._current_generation() == "":
+            return False
+        now = self._clock.now()
+        _generation, seen_at = self._holder.get().generation_seen
+        return now - seen_at > seconds
 
     def close(self) -> None:
         """Close the session, if this process opened it."""
-        if holder := self._holder.peek():
+        holder = self._holder.peek()
+        if holder:
             holder.close()

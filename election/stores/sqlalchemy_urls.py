@@ -129,7 +129,8 @@ def _join_hosts(fields: list[str], *, names_driver: bool) -> list[str]:
     hosts = []
     ports = []
     for entry in entries:
-        if match := _LISTED_HOST_WITH_PORT.fullmatch(entry):
+        match = _LISTED_HOST_WITH_PORT.fullmatch(entry)
+        if match:
             hosts.append(quote(match[1]))
             ports.append(match[2])
         else:

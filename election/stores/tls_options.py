@@ -23,9 +23,11 @@ def merge_postgresql_tls(fields: list[str]) -> list[str]:
 
 def merge_mysql_tls(fields: list[str]) -> list[str]:
     """Replace `ssl-mode`, `ssl` and other clients' switches with one `ssl-mode`."""
-    if any(field.startswith("ca=") and field != "ca=" for field in fields):
+    has_ca = any(field.startswith("ca=") and field != "ca=" for field in fields)
+    if has_ca:
         # `ssl=true` asks for the system's CAs, which `ca=` replaces. It must not rule out VERIFY_CA with a private one.
-        fields = [field for field in fields if field.lower() not in [f"ssl={word}" for word in TRUE]]
+        ssl_true = [f"ssl={word}" for word in TRUE]
+        fields = [field for field in fields if field.lower() not in ssl_true]
     return _merge(fields, "ssl-mode", MYSQL_MODES, _mysql_mode)
 
 
@@ -39,7 +41,7 @@ def _merge(
 ) -> list[str]:
     """Replace the fields for which `mode_of(name, value)` returns a mode with `option`, set to the strictest."""
     kept = list[str]()
-    requests = list[tuple[int, str]]()  # each field that asks for a mode, after that mode's index
+    requests = list[tuple[int, str]]()  # (index in `modes`, field) for each field that asks for a mode
     for field in fields:
         name, _, value = field.partition("=")
         mode = mode_of(name, unquote(value).strip())
@@ -53,7 +55,7 @@ def _merge(
         return kept
     strictest, strictest_field = max(requests)
     last, last_field = requests[-1]
-    if last == 0 and strictest > 0:  # it was appended to turn TLS off, so neither reading is safe to assume
+    if last == 0 and strictest > 0:  # the last field was appended to turn TLS off, so neither is safe to assume
         raise ValueError(f"{strictest_field} conflicts with {last_field}. Keep one")
     return [*kept, f"{option}={modes[strictest]}"]
 

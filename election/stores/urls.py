@@ -28,6 +28,12 @@ TLS_SCHEMES = {"memcacheds", "etcds", "rediss"}
 
 _VARIABLE = re.compile(r"\$(?:\{[^}]*\}|\([^)]*\)|\w*)|\{\{[^{}]*\}\}|<[\w -]+>|%[A-Za-z]\w*%(?![\w%])")
 """An unexpanded variable: `$HOST`, `${HOST}`, `$(HOST)`, `{{ host }}`, `<host>` or `%HOST%`."""
+
+# Hosts are separated by commas, semicolons or spaces, so `(?<![^\s,;])` matches where a host starts.
+_HOST_SEPARATOR = re.compile(r"\s*[,;]\s*|\s+")
+_QUOTE_BESIDE_HOST = re.compile(r"(?<![^\s,;])[\"']|[\"'](?![^\s,;])")
+_PORT_AFTER_SPACE = re.compile(r"\s\d+\b(?![.:-])")
+"""As in `host 11211`, where the port would be taken for a second host."""
 _SCHEME = re.compile(r"(?<![^\s,;])([\w+]+)://([^\s,;/]*)(?:/(?=[\s,;]))?")
 """A host with its own scheme, such as `http://host:port`, including a trailing `/` if another host follows."""
 _ADDRESS_PREFIX = re.compile(r"(?<![^\s,;])(?:memcached|inet|tcp):(?!\d+:)(?=[^\s,;/]+:\d)|^unix:(?=/)")
@@ -68,15 +74,17 @@ def split_url(url: str) -> SplitResult:
     """
     scheme, _, rest = url.partition(":")
     if not rest.startswith("//"):
-        if not re.match(r"(?!\d+:)[^\s,;/]+:\d", rest):
+        starts_with_host_and_port = re.match(r"(?!\d+:)[^\s,;/]+:\d", rest)
+        if not starts_with_host_and_port:
             raise ValueError(f"expected {scheme}://host:port")
         rest = f"//{rest}"
     match = re.fullmatch(r"//([^/?#]*@)?([^?#]*)(.*)", rest, re.S)
     assert match
-    netloc, slash, path = _normalize_hosts(match[2], scheme.strip().lower()).partition("/")
+    login, hosts_and_path, query_and_fragment = match.groups(default="")
+    netloc, slash, path = _normalize_hosts(hosts_and_path, scheme.strip().lower()).partition("/")
     first, comma, more = netloc.partition(",")
     # Parse only the first host: Python 3.14 rejects some lists that contain an IPv6 address.
-    parts = urlsplit(f"{scheme}://{match[1] or ''}{first}{slash}{path}{match[3]}")
+    parts = urlsplit(f"{scheme}://{login}{first}{slash}{path}{query_and_fragment}")
     warn_about_placeholders(url)
     return parts._replace(netloc=f"{parts.netloc}{comma}{more}")
 
@@ -85,28 +93,33 @@ def _normalize_hosts(raw: str, scheme: str) -> str:
     """Return the hosts, comma-separated and without prefixes, followed by the path."""
 
     def strip_scheme(match: re.Match[str]) -> str:
-        if match[1] == "https" and f"{scheme}s" in TLS_SCHEMES:
+        host_scheme, host = match.groups()
+        if host_scheme == "https" and f"{scheme}s" in TLS_SCHEMES:
             raise ValueError(f"for TLS, use {scheme}s://host:port")
-        if match[1] not in ({scheme, "https"} if scheme in TLS_SCHEMES else {scheme, "http", "tcp"}):
-            raise ValueError(f"{match[1]}:// cannot be a server in {scheme}://. Pass it alone, as store= or --store")
-        if "@" in match[2]:
+        allowed = {scheme, "https"} if scheme in TLS_SCHEMES else {scheme, "http", "tcp"}
+        if host_scheme not in allowed:
+            raise ValueError(f"{host_scheme}:// cannot be a server in {scheme}://. Pass it alone, as store= or --store")
+        if "@" in host:
             raise ValueError("user:password@ must appear only once, before the first host")
-        return match[2]
+        return host
 
     # `host,password=…` or `/app;password=…` would become a host or database name, which errors quote.
-    if PASSWORD_KEY.search(re.sub(r"/[^;&,\s]*", "", raw)):
+    without_paths = re.sub(r"/[^;&,\s]*", "", raw)
+    if PASSWORD_KEY.search(without_paths):
         raise ValueError(NOT_A_URL_HINT)
-    plain = _ADDRESS_PREFIX.sub("", _SCHEME.sub(strip_scheme, raw))
+    plain = _SCHEME.sub(strip_scheme, raw)
+    plain = _ADDRESS_PREFIX.sub("", plain)
     hosts, slash, path = plain.partition("/")
     if plain != raw and re.search(r"[\s,;]", path):
         raise ValueError("the path must appear only once, after the last host")
-    if variable := _VARIABLE.search(hosts):
+    variable = _VARIABLE.search(hosts)
+    if variable:
         raise ValueError(f"the variable {variable[0]} was not expanded")
-    hosts = re.sub(r"(?<![^\s,;])[\"']|[\"'](?![^\s,;])", "", hosts).strip().rstrip(" \t\r\n,;")
-    if re.search(r"\s\d+\b(?![.:-])", hosts):
+    hosts = _QUOTE_BESIDE_HOST.sub("", hosts).strip().rstrip(" \t\r\n,;")
+    if _PORT_AFTER_SPACE.search(hosts):
         raise ValueError(f"{hosts!r} is not host:port")
     _check_load_balanced(hosts, scheme)
-    return re.sub(r"\s*[,;]\s*|\s+", ",", hosts) + slash + path
+    return _HOST_SEPARATOR.sub(",", hosts) + slash + path
 
 
 def _check_load_balanced(hosts: str, scheme: str) -> None:
@@ -124,22 +137,36 @@ def _check_load_balanced(hosts: str, scheme: str) -> None:
 
 def ignored_path(parts: SplitResult) -> str:
     """Return the path and fragment after the hosts of a memcached URL. They have no effect on the keys."""
-    if "memcached" not in parts.scheme or not parts.netloc.rpartition("@")[2]:
+    hosts = parts.netloc.rpartition("@")[2]
+    if "memcached" not in parts.scheme or not hosts:  # without hosts, the path is a Unix socket
         return ""
-    path = parts.path.rstrip("/") + (f"#{parts.fragment}" if parts.fragment else "")
+    path = parts.path.rstrip("/")
+    if parts.fragment:
+        path += f"#{parts.fragment}"
     return "/***" if "@" in path else path  # the rest of an unescaped password
 
 
 def address(text: str, default_port: int) -> tuple[str, int]:
     """Parse `host[:port]`, with IPv6 addresses in brackets. Raises ValueError."""
-    host, colon, port = text.strip().rpartition(":") if not text.endswith("]") else (text, "", "")
-    if not colon:
+    host, colon, port = text.strip().rpartition(":")
+    if not colon or text.endswith("]"):  # there is no port
         host = text.strip()
         port = str(default_port)
     host = host.removeprefix("[").removesuffix("]")
-    if not host or not port.isdecimal() or not 0 < int(port) < 65536 or (":" in host and not _is_ipv6(host)):
-        raise ValueError(f"{text!r} is not host:port" + ("" if text else ". Check for an unset variable"))
+    if not _is_host(host) or not _is_port(port):
+        hint = "" if text else ". Check for an unset variable"
+        raise ValueError(f"{text!r} is not host:port{hint}")
     return host, int(port)
+
+
+def _is_host(text: str) -> bool:
+    if ":" in text:
+        return _is_ipv6(text)
+    return text != ""
+
+
+def _is_port(text: str) -> bool:
+    return text.isdecimal() and 0 < int(text) < 65536
 
 
 def _is_ipv6(host: str) -> bool:
