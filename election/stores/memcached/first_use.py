@@ -45,7 +45,8 @@ class FirstUse:
         """Return why a lease written to this address in the last `seconds` may be lost; None if it cannot be."""
         epoch = connection.epoch
         stats = connection.stats()
-        if loss := possible_loss(stats, seconds):
+        loss = possible_loss(stats, seconds)
+        if loss:
             return loss
         first_use = self._read(connection, epoch)
         if connection.epoch != epoch:  # a proxy has switched servers, so `stats` may describe either
@@ -59,10 +60,12 @@ class FirstUse:
         return None
 
     def _is_upgrade(self, connection: ServerConnection, stats: Stats) -> bool:
-        """Return whether to count from the server's start, as the release that used it first does.
+        """Return whether a release up to 0.6.0 was the first to use the server, so that its `uptime` is trusted.
 
-        That release records no first use, so an upgrade would otherwise wait. It never trusts a server that lacks a
-        counter. And a register that has seen another server at this address knows that this one may be a replacement.
+        Those releases record no first use, so without this rule an upgrade would wait out a lease. It applies only if:
+
+        - the server has every data-loss counter, which those releases require too;
+        - this register has seen no other server at the address. Otherwise this one may be a replacement.
         """
         is_same_server = connection.epoch == self.first_epoch
         return connection.has_legacy_identity and is_same_server and stats.keys() >= DATA_LOSS_STATS

@@ -18,8 +18,10 @@ def pack_page(names: Sequence[bytes]) -> bytes:
     """
     page = b"\n".join(names)
     if len(page) > PAGE_BYTES:
-        page = page[-PAGE_BYTES - 1 :].partition(b"\n")[2]
-    return page.ljust(SMALL_PAGE_BYTES if len(page) <= SMALL_PAGE_BYTES else PAGE_BYTES, b"\n")
+        tail = page[-(PAGE_BYTES + 1) :]  # the extra byte may be the newline in front of a whole name
+        _cut_name, _, page = tail.partition(b"\n")
+    size = SMALL_PAGE_BYTES if len(page) <= SMALL_PAGE_BYTES else PAGE_BYTES
+    return page.ljust(size, b"\n")
 
 
 def unpack_page(page: bytes) -> list[bytes]:
@@ -36,7 +38,8 @@ class IndexedNames:
     def due(self, names: Iterable[str]) -> list[str]:
         """Return the names to check against the index, and treat them as indexed for `INDEX_RECHECK_SECONDS`."""
         now = time.monotonic()
-        if due := [name for name in names if now >= self._until.get(name, now)]:
+        due = [name for name in names if now >= self._until.get(name, now)]
+        if due:
             if len(self._until) > MAX_CACHED_NAMES:
                 self._until.clear()
             self._until |= dict.fromkeys(due, now + INDEX_RECHECK_SECONDS)

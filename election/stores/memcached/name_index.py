@@ -41,7 +41,8 @@ def add(client: Client, names: Sequence[bytes]) -> bool:
 def _add_overflow(client: Client, names: Sequence[bytes]) -> bool:
     pending: dict[bytes, set[bytes]] = {}
     for name in names:
-        pending.setdefault(OVERFLOW_PAGES[zlib.crc32(name) % len(OVERFLOW_PAGES)], set()).add(name)
+        key = OVERFLOW_PAGES[zlib.crc32(name) % len(OVERFLOW_PAGES)]
+        pending.setdefault(key, set()).add(name)
     for _ in range(WRITE_ATTEMPTS):
         pages = client.gets_many(list(pending))
         for key in list(pending):
@@ -57,4 +58,6 @@ def _add_overflow(client: Client, names: Sequence[bytes]) -> bool:
 
 def _write(client: Client, key: bytes, names: Sequence[bytes], cas: bytes | None) -> bool:
     page = pack_page(names)
-    return bool(client.add(key, page, noreply=False) if cas is None else client.cas(key, page, cas, noreply=False))
+    if cas is None:
+        return bool(client.add(key, page, noreply=False))
+    return bool(client.cas(key, page, cas, noreply=False))

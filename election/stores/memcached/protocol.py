@@ -42,8 +42,11 @@ _PLAIN = re.compile(r"[A-Za-z0-9_.~-]+").fullmatch
 def key(name: str, prefix: bytes = b"politics:") -> bytes:
     """Return the memcached key for a cell, hashing the name if the key would be too long."""
     # `quote` would not change a plain name, and is five times slower than this check.
-    found = prefix + (name if _PLAIN(name) else quote(name, safe="")).encode()
-    return found if len(found) <= MAX_KEY_BYTES else prefix + b"#" + hashlib.sha256(found).hexdigest().encode()
+    quoted = name if _PLAIN(name) else quote(name, safe="")
+    full_key = prefix + quoted.encode()
+    if len(full_key) <= MAX_KEY_BYTES:
+        return full_key
+    return prefix + b"#" + hashlib.sha256(full_key).hexdigest().encode()
 
 
 def gets(*keys: bytes) -> bytes:
@@ -97,19 +100,21 @@ def parse_items(received: bytes, start: int = 0) -> tuple[Items, int] | None:
     while not received.startswith(b"END\r\n", start):
         head = _VALUE_HEADER(received, start)
         if head is None:
-            if line := _line_at(received, start):
+            line = _line_at(received, start)
+            if line:
                 raise response_error(line)
             return None
         key, flags, size, cas = head.groups()
         if cas == NO_CAS:
             raise StoreRefused("it runs with -C, which disables compare-and-swap. Restart it without -C")
-        data = head.end()
-        end = head.end() + int(size)
-        if len(received) < end + 2:
+        data_start = head.end()
+        data_end = data_start + int(size)
+        item_end = data_end + 2  # CRLF
+        if len(received) < item_end:
             return None
-        items[key] = CachedItem(received[data:end], cas, int(flags))
-        start = end + 2
-    return items, start + 5
+        items[key] = CachedItem(received[data_start:data_end], cas, int(flags))
+        start = item_end
+    return items, start + len(b"END\r\n")
 
 
 def format_item_response(key: bytes, item: CachedItem) -> bytes:
@@ -126,24 +131,30 @@ def parse_swap(received: bytes, start: int, key: bytes, data: bytes) -> tuple[by
         StoreRefused, ValueError: As for `parse_items`. The outcome of the swap is then unknown.
     """
     line = _line_at(received, start)
-    if line and line not in _STORED:
+    if not line:
+        return None
+    if line not in _STORED:
         raise response_error(line)
-    found = parse_items(received, start + len(line)) if line else None
+    found = parse_items(received, start + len(line))
     if found is None:
         return None
     items, end = found
     if not _STORED[line]:
         return None, items, end
     item = items.get(key)
-    return item.cas if item and item.data == data else NO_CAS, items, end
+    if item and item.data == data:
+        return item.cas, items, end
+    return NO_CAS, items, end
 
 
 def _line_at(received: bytes, start: int) -> bytes:
     """Return the line at this offset, or empty bytes if it is incomplete."""
-    end = received.find(b"\r\n", start, start + _MAX_LINE_BYTES) + 2
-    if end < 2 and len(received) - start >= _MAX_LINE_BYTES:
+    crlf = received.find(b"\r\n", start, start + _MAX_LINE_BYTES)
+    if crlf >= 0:
+        return received[start : crlf + 2]
+    if len(received) - start >= _MAX_LINE_BYTES:
         raise response_error(received[start:])
-    return received[start:end] if end >= 2 else b""
+    return b""
 
 
 def response_error(line: bytes) -> ValueError:

@@ -73,11 +73,15 @@ def decode(data: bytes) -> Acceptor | None:
     """Parse a cell. Return None if this library did not write it."""
     found = _CELL.match(data)
     if found is None:
-        return Acceptor(NEWER, "", "", NEVER, NEVER, (), data) if _NEWER_CELL.match(data) else None
+        if _NEWER_CELL.match(data):
+            return Acceptor(NEWER, "", "", NEVER, NEVER, (), data)
+        return None
     words = [word.decode() for word in found.groups()]
-    promised = Ballot(int(words[3]), words[4])
-    accepted = Ballot(int(words[5]), words[6])
-    return Acceptor(words[0], words[1], words[2], promised, accepted, tuple(words[7].split(",")), data[found.end() :])
+    configuration, lineage, incarnation, promised_round, promised_to, accepted_round, accepted_from, seen = words
+    promised = Ballot(int(promised_round), promised_to)
+    accepted = Ballot(int(accepted_round), accepted_from)
+    value = data[found.end() :]
+    return Acceptor(configuration, lineage, incarnation, promised, accepted, tuple(seen.split(",")), value)
 
 
 class Snapshot(NamedTuple):

@@ -51,7 +51,10 @@ class Operation(Generic[T]):
     def step(self) -> bool:
         """Advance to the next round. Return False if the operation has finished."""
         try:
-            self.round = self.steps.send(self.responses) if self.responses else next(self.steps)
+            if self.responses:
+                self.round = self.steps.send(self.responses)
+            else:
+                self.round = next(self.steps)
         except StopIteration as stop:
             self.outcome = stop.value
             return False
@@ -80,6 +83,7 @@ class Link:
 
     def __init__(self, number: int, host: str, port: int, timeout: float) -> None:
         self.index = number
+        """The server's position in the quorum, and so in each round's requests and responses."""
         self.address = f"{host}:{port}"
         self.timeout = timeout
         self.prefix = key_prefix(self.address)
@@ -116,7 +120,9 @@ class Link:
     @property
     def wants_write(self) -> bool:
         """Whether to poll the socket for writability."""
-        return bool(self._unsent) if self.connected else not self._handshake_sent
+        if self.connected:
+            return bool(self._unsent)
+        return not self._handshake_sent
 
     def check_idle(self) -> None:
         """Close the connection if it may have died while idle. A link with pending responses is not idle."""
@@ -144,10 +150,12 @@ class Link:
                     self.fail(exc)
                     return
                 self._resolver = resolver
-                resolver.join(0 if self._failures else self.timeout)
+                wait = 0 if self._failures else self.timeout
+                resolver.join(wait)
             if self._resolver.is_alive():
                 return
-        self._resolver, self._untried = None, list(self._addresses)
+        self._resolver = None
+        self._untried = list(self._addresses)
         self._connect()
 
     def _resolve(self) -> None:
@@ -165,7 +173,8 @@ class Link:
             try:
                 sock = socket.socket(family, socket.SOCK_STREAM)
             except OSError as exc:  # out of file descriptors
-                return self.fail(exc)
+                self.fail(exc)
+                return
             try:
                 sock.setblocking(False)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -176,9 +185,12 @@ class Link:
             if error in (0, *CONNECT_IN_PROGRESS):
                 self.number = next(_connection_ids)
                 self.socket = sock
-                return None
+                return
             sock.close()
-        return self.fail(OSError(error, os.strerror(error)) if error else OSError(self.error or "it has no address"))
+        if error:
+            self.fail(OSError(error, os.strerror(error)))
+        else:
+            self.fail(OSError(self.error or "it has no address"))
 
     def fail(self, exc: Exception) -> None:
         """Close the connection, abandon its pending responses and schedule a retry."""
@@ -192,8 +204,9 @@ class Link:
 
     def expire(self, now: float) -> None:
         """Fail the link if a response is still overdue after reading everything that has arrived."""
-        while self.pending and self.pending[0].until <= now and self.receive():
-            pass
+        while self.pending and self.pending[0].until <= now:
+            if not self.receive():
+                break
         if self.pending and self.pending[0].until <= now:
             self.fail(TimeoutError("timed out"))
 
@@ -219,8 +232,9 @@ class Link:
             if encoded is None:  # never sent, so a write definitely has no effect
                 operation.responses[self.index] = REFUSED if isinstance(request, Write) else NO_RESPONSE
             else:
-                sent.append(encoded[0])
-                self.pending.append(PendingResponse(operation, operation.responses, encoded[1], until))
+                command, parser = encoded
+                sent.append(command)
+                self.pending.append(PendingResponse(operation, operation.responses, parser, until))
         if sent:
             self._unsent += b"".join(sent)
             if self.connected:
@@ -234,10 +248,12 @@ class Link:
         if isinstance(request, Read):
             return commands.gets(key), functools.partial(_parse_read, key=key, number=number)
         data = request.cell.encode()
-        expected = request.expected
-        if expected is not None and (expected[0] != number or expected[1] == commands.NO_CAS):
-            return None
-        command = commands.swap(key, data, expected and expected[1])
+        cas = None
+        if request.expected is not None:
+            read_on_connection, cas = request.expected
+            if read_on_connection != number or cas == commands.NO_CAS:
+                return None
+        command = commands.swap(key, data, cas)
         return command, functools.partial(_parse_write, key=key, data=data, number=number)
 
     def flush(self) -> None:
@@ -246,12 +262,14 @@ class Link:
             return
         try:
             if not self._handshake_sent:
-                if error := self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                error = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)  # the outcome of `connect_ex`
+                if error:
                     raise OSError(error, os.strerror(error))
                 self.socket.sendall(b"stats\r\n")
                 self._handshake_sent = True
             if self.connected and self._unsent:
-                self._unsent = self._unsent[self.socket.send(self._unsent) :]
+                sent_bytes = self.socket.send(self._unsent)
+                self._unsent = self._unsent[sent_bytes:]
         except BlockingIOError:
             pass
         except OSError as exc:
@@ -280,17 +298,9 @@ class Link:
             if not more:
                 detail = "" if self.connected else " at `stats`, as some proxies do"
                 raise ConnectionError(f"it closed the connection{detail}")
-            received = self._received + more
-            start = 0
-            if not self.connected and (start := end_of_handshake(received)):
-                self.connected = True
-                self.flush()
-            while self.connected and self.pending and (found := self.pending[0].read(received, start)):
-                operation, responses, _, _ = self.pending.popleft()
-                responses[self.index], start = found
-                completed.append(operation)
-            self._received = received[start:]
-            if len(self._received) > (MAX_RESPONSE_BYTES if self.pending or not self.connected else 0):
+            self._parse(self._received + more, completed)
+            max_unparsed_bytes = 0 if self.idle else MAX_RESPONSE_BYTES
+            if len(self._received) > max_unparsed_bytes:
                 raise ValueError("it sent more data than requested")
             if completed:
                 self._failures = 0
@@ -301,6 +311,24 @@ class Link:
         except (OSError, ValueError) as exc:
             self.fail(exc)
         return completed
+
+    def _parse(self, received: bytes, completed: list[Operation[Any]]) -> None:
+        """Deliver each whole response, appending its operation to `completed`. Keep the rest for the next call."""
+        start = 0
+        if not self.connected:
+            start = end_of_handshake(received)
+            if start:
+                self.connected = True
+                self.flush()
+        while self.connected and self.pending:
+            found = self.pending[0].read(received, start)
+            if found is None:
+                break
+            response, start = found
+            operation, responses, _, _ = self.pending.popleft()
+            responses[self.index] = response
+            completed.append(operation)
+        self._received = received[start:]
 
 
 def end_of_handshake(received: bytes) -> int:
@@ -316,7 +344,7 @@ def end_of_handshake(received: bytes) -> int:
         raise StoreRefused("it requires a password, which quorums do not support. Start it without one")
     if received.startswith((b"SERVER_ERROR ", b"ERROR Too many open connections")):
         raise ValueError(f"it returned {received[:60].rstrip()!r}")
-    if not b"STAT ".startswith(received[:5]):
+    if not b"STAT ".startswith(received[:5]):  # fewer than five bytes may have arrived
         raise StoreRefused(f"{received[:60]!r} is not a memcached response")
     if not received.endswith(b"\r\nEND\r\n"):
         return 0
@@ -332,7 +360,10 @@ def _parse_read(received: bytes, start: int, key: bytes, number: int) -> tuple[R
         return None
     items, end = found
     item = items.get(key)
-    return (Snapshot((number, item.cas), decode(item.data)) if item else Snapshot(None, None)), end
+    if item is None:
+        return Snapshot(None, None), end
+    version = number, item.cas
+    return Snapshot(version, decode(item.data)), end
 
 
 def _parse_write(received: bytes, start: int, key: bytes, data: bytes, number: int) -> tuple[Response, int] | None:
@@ -344,7 +375,10 @@ def _parse_write(received: bytes, start: int, key: bytes, data: bytes, number: i
     if found is None:
         return None
     cas, _, end = found
-    return (REFUSED if cas is None else (number, cas)), end
+    if cas is None:
+        return REFUSED, end
+    version = number, cas
+    return version, end
 
 
 class Links:
@@ -397,18 +431,24 @@ class Links:
         latest = started + limit
         urgent = not self._has_majority()
         waiting = self._send(operations, started, urgent=urgent)
-        missing = {op for op in operations if REFUSED not in op.responses or not op.round.enough(op.responses)}
+        # A write that could not be sent is already refused, which may be enough to end its round.
+        unfinished = {op for op in operations if not (REFUSED in op.responses and op.round.enough(op.responses))}
         # Nothing can succeed without a majority of connections, so wait for them even if nothing was sent.
-        connects = urgent and not missing
-        end = latest if missing or connects else started
-        while (now := time.monotonic()) < end and waiting and not (connects and self._has_majority()):
+        only_connecting = urgent and not unfinished
+        end = latest if unfinished or only_connecting else started
+        while True:
+            now = time.monotonic()
+            if now >= end or not waiting:
+                break
+            if only_connecting and self._has_majority():
+                break
             for link, event in self._poll(end - now):
                 if event & select.POLLOUT or not link.connected:
                     link.flush()
-                if event & ~select.POLLOUT:
-                    completed = missing.intersection(link.receive())
-                    missing.difference_update([op for op in completed if op.round.enough(op.responses)])
-                    if completed and not missing:
+                if event & ~select.POLLOUT:  # readable, closed or failed
+                    answered = unfinished.intersection(link.receive())
+                    unfinished.difference_update([op for op in answered if op.round.enough(op.responses)])
+                    if answered and not unfinished:
                         now = time.monotonic()
                         wait_for_stragglers = any(op.round.wait_for_stragglers for op in operations)
                         end = end_of_round(started, now, latest) if wait_for_stragglers else now
@@ -423,12 +463,14 @@ class Links:
             link.expire(started)
             if link.socket is None:
                 link.start(started, urgent)
-            if link.send(operations, started + self.timeout) or (urgent and link.connecting):
+            expects_response = link.send(operations, started + self.timeout)
+            if expects_response or (urgent and link.connecting):
                 waiting.append(link)
         return waiting
 
     def _has_majority(self) -> bool:
-        return 2 * [link.connected for link in self.members].count(True) > len(self.members)
+        connected = [link for link in self.members if link.connected]
+        return 2 * len(connected) > len(self.members)
 
     def _poll(self, seconds: float) -> list[tuple[Link, int]]:
         """Wait up to `seconds` for socket events, and return (link, event) pairs."""
@@ -437,7 +479,10 @@ class Links:
         for link in self.members:
             if link.socket is not None:
                 descriptor = link.socket.fileno()
-                poll.register(descriptor, select.POLLIN | (select.POLLOUT if link.wants_write else 0))
+                events = select.POLLIN
+                if link.wants_write:
+                    events |= select.POLLOUT
+                poll.register(descriptor, events)
                 polled[descriptor] = link
         return [(polled[descriptor], event) for descriptor, event in poll.poll(seconds * 1000)]
 

@@ -32,6 +32,8 @@ READS_BEFORE_SETTLING = 7
 REPAIR_TIMEOUT_SECONDS = 0.05
 """How long each of a repair's two rounds may delay a write."""
 REPAIR_RETRY_SECONDS = 1.0
+_CREATE_RETRIES = READS_BEFORE_SETTLING + 3
+_READ_ATTEMPTS = 4 * READS_BEFORE_SETTLING - 1
 
 T = TypeVar("T")
 Steps = Generator[Round, Sequence[Response], T]
@@ -99,9 +101,8 @@ class QuorumRegister(BatchRegister):
         answers += self._repair(local, swaps, written)
         # If the servers have lost a cell, they may have lost the index too.
         local.listed.retry_later(swap.name for swap in swaps if swap.expected is None)
-        self._add_to_index(
-            local, [swap.name for swap, done in zip(swaps, written, strict=True) if isinstance(done, Version)]
-        )
+        succeeded = [swap.name for swap, answer in zip(swaps, written, strict=True) if isinstance(answer, Version)]
+        self._add_to_index(local, succeeded)
 
     def _swap(self, setup: Setup, swap: Swap) -> rules.Proposal:
         if swap.expected is None:
@@ -116,13 +117,13 @@ class QuorumRegister(BatchRegister):
         A refused write is guaranteed to have no effect, so this never applies a write twice.
         """
         refused = [index for index, swap in enumerate(swaps) if swap.expected is None and written[index] is None]
-        for attempt in range(1, READS_BEFORE_SETTLING + 4):
+        for attempt in range(1, _CREATE_RETRIES + 1):
             if not refused:
                 return
             reads = _run(local.links, [(swaps[index].name, rules.read_state(local.setup)) for index in refused])
-            refused = [
-                index for index, ((state, _), _) in zip(refused, reads, strict=True) if isinstance(state, NoChoice)
-            ]
+            states = [state for (state, _version), _responses in reads]
+            # If the register is no longer empty, another creator has won and the refusal stands.
+            refused = [index for index, state in zip(refused, states, strict=True) if isinstance(state, NoChoice)]
             if refused:
                 time.sleep(backoff(attempt, random.random(), first=0.004, longest=0.05))
             done = _run(local.links, [(swaps[index].name, self._swap(local.setup, swaps[index])) for index in refused])
@@ -135,18 +136,23 @@ class QuorumRegister(BatchRegister):
     def _outcome(
         self, local: _ProcessState, outcome: Version | WriteFailure, last: Sequence[Response]
     ) -> Version | StoreUnavailable | None:
+        """Return the answer to a swap, given its outcome and the responses to its `last` round, if it had any."""
         if isinstance(outcome, Version):
             return outcome
-        # Without a majority of responses, it is unknown whether another client won.
-        no_quorum = len(last) - len(_unresponsive(local.links, last)) < local.setup.needed if last else False
-        return self._unavailable(local, last) if no_quorum or outcome is WriteFailure.UNKNOWN else None
+        if outcome is WriteFailure.UNKNOWN:
+            return self._unavailable(local, last)
+        if last:
+            responded = len(last) - len(_unresponsive(local.links, last))
+            if responded < local.setup.needed:  # it is unknown whether another client won
+                return self._unavailable(local, last)
+        return None
 
     def _read_settled(self, names: Sequence[str]) -> list[tuple[bytes, Version] | None]:
         """Return (value, version) for each name, or None where the register is empty."""
         local = self._process.get()
         found: dict[str, tuple[bytes, Version] | None] = {}
         seen = Counter[tuple[str, Ballot]]()
-        for attempt in range(1, 4 * READS_BEFORE_SETTLING):
+        for attempt in range(1, _READ_ATTEMPTS + 1):
             contended = list[tuple[str, Ballot, Sequence[Response]]]()
             rest = [name for name in names if name not in found]
             reads = _run(local.links, [(name, rules.read_state(local.setup)) for name in rest])
@@ -185,21 +191,21 @@ class QuorumRegister(BatchRegister):
         those in `written`.
         """
         now = time.monotonic()
-        due = {
-            index: version
-            for index, version in enumerate(written)
-            if isinstance(version, Version)
-            and _is_behind(local.links, version)
-            and now - local.repair_failed_at.get(swaps[index].name, -REPAIR_RETRY_SECONDS) >= REPAIR_RETRY_SECONDS
-        }
-        local.identity_missing |= bool(due)
+        due: dict[int, Version] = {}
+        for index, version in enumerate(written):
+            if isinstance(version, Version) and _is_behind(local.links, version):
+                failed_at = local.repair_failed_at.get(swaps[index].name, -REPAIR_RETRY_SECONDS)
+                if now - failed_at >= REPAIR_RETRY_SECONDS:
+                    due[index] = version
+        if due:
+            local.identity_missing = True  # a server that lacks one cell may lack the identity cell too
         if not local.identity_missing:
             return written
         jobs = [(swaps[index].name, rules.repair(local.setup, version)) for index, version in due.items()]
-        for (index, before), (after, _) in zip(
-            due.items(), _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS), strict=True
-        ):
-            if after.snapshots().count(NO_RESPONSE) < before.snapshots().count(NO_RESPONSE):
+        repaired = _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS)
+        for (index, before), (after, _) in zip(due.items(), repaired, strict=True):
+            reached_more_servers = after.snapshots().count(NO_RESPONSE) < before.snapshots().count(NO_RESPONSE)
+            if reached_more_servers:
                 local.repair_failed_at.pop(swaps[index].name, None)
                 written[index] = after
             else:
@@ -211,47 +217,51 @@ class QuorumRegister(BatchRegister):
 
     def _repair_identity(self, local: _ProcessState) -> bool:
         """Repair the identity cell, which no renewal rewrites. Return whether a server may still be missing it."""
-        (((state, version), _),) = _run(
-            local.links, [(IDENTITY_KEY, rules.read_state(local.setup))], REPAIR_TIMEOUT_SECONDS
-        )
+
+        def run(steps: Steps[T]) -> T:
+            outcome, _ = _run(local.links, [(IDENTITY_KEY, steps)], REPAIR_TIMEOUT_SECONDS)[0]
+            return outcome
+
+        state, version = run(rules.read_state(local.setup))
         if version is None or not isinstance(state, Choice):
             return not isinstance(state, NoChoice)
         missing = [link for link in local.links.members if link.connected and link.index not in state.cells]
         if not any(link.idle for link in missing):
             return bool(missing)
-        ((version, _),) = _run(
-            local.links, [(IDENTITY_KEY, rules.repair(local.setup, version))], REPAIR_TIMEOUT_SECONDS
-        )
-        ((done, _),) = _run(
-            local.links, [(IDENTITY_KEY, rules.swap(local.setup, state.value, version))], REPAIR_TIMEOUT_SECONDS
-        )
-        if isinstance(done, Version):
-            _run(local.links, [(IDENTITY_KEY, rules.repair(local.setup, done))], REPAIR_TIMEOUT_SECONDS)
+        version = run(rules.repair(local.setup, version))
+        # A repaired server counts only after the next write, so write the same value again.
+        rewritten = run(rules.swap(local.setup, state.value, version))
+        if isinstance(rewritten, Version):
+            run(rules.repair(local.setup, rewritten))
         return True  # the next call verifies the repair
 
     def _add_to_index(self, local: _ProcessState, names: Sequence[str]) -> None:
         """Add names to the index that backs `names`, under the same time limit as a repair."""
-        lists: dict[str, set[bytes]] = {}
+        names_by_page: dict[str, set[bytes]] = {}
         for name in local.listed.due(name for name in names if is_lease_key(name)):
-            lists.setdefault(_index_cell(name), set()).add(name.encode())
-        if not lists:
+            names_by_page.setdefault(_index_cell(name), set()).add(name.encode())
+        if not names_by_page:
             return
         jobs = list[tuple[str, rules.Proposal]]()
-        missing = set[str]()
-        reads = _run(local.links, [(page, rules.read_state(local.setup)) for page in lists], REPAIR_TIMEOUT_SECONDS)
-        for (page, ours), ((state, version), _) in zip(lists.items(), reads, strict=True):
+        incomplete = set[str]()  # the pages that lack some of their names
+        read_jobs = [(page, rules.read_state(local.setup)) for page in names_by_page]
+        reads = _run(local.links, read_jobs, REPAIR_TIMEOUT_SECONDS)
+        for (page, ours), ((state, version), _) in zip(names_by_page.items(), reads, strict=True):
             known = unpack_page(state.value) if isinstance(state, Choice) else []
             if ours.issubset(known):
                 continue
-            missing.add(page)
+            incomplete.add(page)
             text = pack_page(known + sorted(ours.difference(known)))
             if version:
                 jobs.append((page, rules.swap(local.setup, text, version)))
             elif isinstance(state, NoChoice):
                 jobs.append((page, rules.create(local.setup, text)))
         done = _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS)
-        missing -= {page for (page, _), (outcome, _) in zip(jobs, done, strict=True) if isinstance(outcome, Version)}
-        local.listed.retry_later((name.decode() for page in missing for name in lists[page]), REPAIR_RETRY_SECONDS)
+        for (page, _), (outcome, _) in zip(jobs, done, strict=True):
+            if isinstance(outcome, Version):
+                incomplete.discard(page)
+        not_added = [name.decode() for page in incomplete for name in names_by_page[page]]
+        local.listed.retry_later(not_added, REPAIR_RETRY_SECONDS)
 
     def snapshots(self, name: str) -> list[Response]:
         """Return each server's cell in the order of `addresses`, or `NO_RESPONSE` for an unresponsive server."""
@@ -275,13 +285,13 @@ class QuorumRegister(BatchRegister):
 
         Older releases do not index their cells. If a majority loses the index, it takes up to an hour to refill.
         """
-        return lease_names(
-            (name for cell in self.read_many(INDEX_CELLS) if cell for name in unpack_page(cell.data)), prefix
-        )
+        pages = [cell.data for cell in self.read_many(INDEX_CELLS) if cell]
+        return lease_names((name for page in pages for name in unpack_page(page)), prefix)
 
     def close(self) -> None:
         """Close the sockets, if this process opened them."""
-        if local := self._process.peek():
+        local = self._process.peek()
+        if local:
             local.links.close()
 
     def _unavailable(self, local: _ProcessState, responses: Sequence[Response]) -> StoreUnavailable:
@@ -293,9 +303,11 @@ class QuorumRegister(BatchRegister):
             if response is NO_RESPONSE or not link.connected or link.error
         ]
         reasons = "; ".join(f"{link.address}: {link.error or 'timed out'}" for link in failed)
-        permanent = self.refusals().count("") < local.setup.needed
-        summary = f"No quorum: {local.setup.needed} of {len(links)} memcached servers must respond"
-        return StoreUnavailable(f"{summary}. {reasons}" if reasons else summary, permanent=permanent)
+        not_refusing = self.refusals().count("")
+        message = f"No quorum: {local.setup.needed} of {len(links)} memcached servers must respond"
+        if reasons:
+            message += f". {reasons}"
+        return StoreUnavailable(message, permanent=not_refusing < local.setup.needed)
 
     def _foreign_cell_error(self, local: _ProcessState, state: ForeignCell) -> StoreUnavailable:
         server = local.links.members[state.server].address
@@ -330,8 +342,8 @@ def _is_behind(links: Links, version: Version) -> bool:
     """Return whether an idle server is known to be missing this version."""
     for link in links.members:
         response = version.responses[link.index]
-        missing = response is REFUSED or (response is NO_RESPONSE and version.requests[link.index] is None)
-        if missing and link.idle:
+        was_skipped = response is NO_RESPONSE and version.requests[link.index] is None
+        if (response is REFUSED or was_skipped) and link.idle:
             return True
     return False
 
@@ -348,6 +360,11 @@ def _run(
     return [(op.outcome, op.responses) for op in operations]
 
 
+def _normalize_host(host: str) -> str:
+    host = host.lower()
+    return "127.0.0.1" if host == "localhost" else host
+
+
 def connect(parts: SplitResult, options: dict[str, str]) -> Register:
     """Return the register for `//host[:port],host[:port],host[:port]…`.
 
@@ -359,10 +376,7 @@ def connect(parts: SplitResult, options: dict[str, str]) -> Register:
     timeout = pop_memcached_timeout(options)
     if "@" in parts.netloc:
         raise ValueError("quorums do not support authentication. Start the servers without a password")
-    addresses = [
-        ("127.0.0.1" if host.lower() == "localhost" else host.lower(), port)
-        for host, port in parse_addresses(parts.netloc)
-    ]
+    addresses = [(_normalize_host(host), port) for host, port in parse_addresses(parts.netloc)]
     for index, (host, port) in enumerate(addresses):
         if (host, port) in addresses[:index]:
             raise ValueError(f"{host}:{port} is listed twice")

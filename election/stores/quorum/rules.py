@@ -2,8 +2,7 @@
 
 Each server holds one cell per name. `read_state`, `swap`, `create`, `settle` and `repair` are generators that yield a
 `Round` of requests, receive the responses and return the outcome, so they need no sockets or clocks.
-docs/proof-quorum.md
-defines the terms and proves the protocol correct.
+docs/proof-quorum.md defines the terms and proves the protocol correct.
 """
 
 import enum
@@ -79,6 +78,7 @@ def evaluate(snapshots: Sequence[Response], configuration: str) -> State:
     needed = majority(len(snapshots))
     if len(responded) < needed:
         return NoQuorum()
+    # Of the largest consistent sets, choose the one with the highest ballot, and prefer one in which it is settled.
     best: Choice | None = None
     for size in range(len(ours), needed - 1, -1):
         for members in itertools.combinations(ours, size):
@@ -93,10 +93,15 @@ def evaluate(snapshots: Sequence[Response], configuration: str) -> State:
 
 def is_consistent(snapshots: dict[int, Snapshot], members: Sequence[int]) -> bool:
     """Return whether the cells share a lineage, and each has every member's current incarnation in its `seen`."""
-    cells = {number: cell for number in members if (cell := snapshots[number].cell)}
-    return len({cell.lineage for cell in cells.values()}) == 1 and all(
-        cell.seen[number] == other.incarnation for cell in cells.values() for number, other in cells.items()
-    )
+    cells: dict[int, Acceptor] = {}
+    for number in members:
+        cell = snapshots[number].cell
+        if cell:
+            cells[number] = cell
+    lineages = {cell.lineage for cell in cells.values()}
+    if len(lineages) != 1:
+        return False
+    return all(cell.seen[number] == other.incarnation for cell in cells.values() for number, other in cells.items())
 
 
 def _choice(cells: dict[int, Snapshot], needed: int) -> Choice:
@@ -127,9 +132,12 @@ class Version:
 
 
 def _snapshot(request: Request, response: Response) -> Response:
-    if isinstance(request, Write):
-        return NO_RESPONSE if response is REFUSED or response is NO_RESPONSE else Snapshot(response, request.cell)
-    return response if isinstance(request, Read) else NO_RESPONSE
+    """Return the cell that one request read or wrote, or `NO_RESPONSE` if it did neither."""
+    if isinstance(request, Read):
+        return response
+    if isinstance(request, Write) and response is not REFUSED and response is not NO_RESPONSE:
+        return Snapshot(response, request.cell)
+    return NO_RESPONSE
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +184,9 @@ def read_state(setup: Setup) -> Generator[Round, Sequence[Response], tuple[State
 
 def read_all(setup: Setup) -> Generator[Round, Sequence[Response], list[Response]]:
     """Return every server's cell, waiting for all responses."""
-    return list((yield Round((Read(),) * setup.servers, lambda responses: NO_RESPONSE not in responses)))
+    requests = (Read(),) * setup.servers
+    responses = yield Round(requests, lambda responses: NO_RESPONSE not in responses)
+    return list(responses)
 
 
 def swap(setup: Setup, value: bytes, expected: Version) -> Proposal:
@@ -186,7 +196,8 @@ def swap(setup: Setup, value: bytes, expected: Version) -> Proposal:
     two. Promises change the cells but not the register's version, so the cell versions in `expected` may be stale.
     After a refusal, read again and retry once if the register is still at `expected`.
     """
-    if ballot := _take_promise(expected):
+    ballot = _take_promise(expected)
+    if ballot:
         # Accepts must carry the same incarnations as the round that made the promise, whatever was read since.
         prepared = _written(expected.requests, expected.responses)
         seen = next(snapshot.cell.seen for snapshot in prepared.values() if snapshot.cell)
@@ -197,7 +208,9 @@ def swap(setup: Setup, value: bytes, expected: Version) -> Proposal:
         return outcome
     # Nothing was written, and nothing will be. Perhaps only promises have changed the cells.
     _, found = yield from read_state(setup)
-    return (yield from _propose_over(setup, value, found)) if found and found == expected else WriteFailure.REFUSED
+    if found and found == expected:
+        return (yield from _propose_over(setup, value, found))
+    return WriteFailure.REFUSED
 
 
 def _propose_over(setup: Setup, value: bytes, version: Version) -> Proposal:
@@ -210,8 +223,9 @@ def _propose_over(setup: Setup, value: bytes, version: Version) -> Proposal:
 
 
 def _is_settled_at(state: State, version: Version) -> TypeGuard[Choice]:
-    settled = isinstance(state, Choice) and state.settled and (state.lineage, state.ballot)
-    return settled == (version.lineage, version.ballot)
+    if not (isinstance(state, Choice) and state.settled):
+        return False
+    return (state.lineage, state.ballot) == (version.lineage, version.ballot)
 
 
 def _take_promise(version: Version) -> Ballot | None:
@@ -235,10 +249,12 @@ def _propose(setup: Setup, value: bytes, snapshots: Sequence[Response], state: C
     """Run both Paxos phases: swap promises onto the cell versions that were read, then accept on the results."""
     top = max(max(cell.promised, cell.accepted) for _, cell in state.cells.values() if cell)
     ballot = Ballot(top.round + 1, setup.proposer)
-    requests = tuple(
-        Write(snapshot.cell._replace(promised=ballot), snapshot.version) if snapshot and snapshot.cell else None
-        for snapshot in map(state.cells.get, range(setup.servers))
-    )
+    promises = {
+        number: Write(cell._replace(promised=ballot), version)
+        for number, (version, cell) in state.cells.items()
+        if cell
+    }
+    requests = _requests(setup, promises)
     responses = yield Round(requests, lambda responses: _is_decided(requests, responses, setup.needed))
     # Only the promises that have arrived by now: a later answer must not change what is sent.
     prepared = _written(requests, responses)
@@ -250,13 +266,14 @@ def _propose(setup: Setup, value: bytes, snapshots: Sequence[Response], state: C
 def _accept(
     setup: Setup, ballot: Ballot, value: bytes, prepared: dict[int, Snapshot], seen: tuple[str, ...]
 ) -> Proposal:
+    """Run the second Paxos phase. The same writes promise the following ballot, for the proposer's next swap."""
     following = Ballot(ballot.round + 1, setup.proposer)
-    requests = tuple(
-        Write(snapshot.cell.after(following, ballot, seen, value), snapshot.version)
-        if snapshot and snapshot.cell
-        else None
-        for snapshot in map(prepared.get, range(setup.servers))
-    )
+    accepts = {
+        number: Write(cell.after(following, ballot, seen, value), version)
+        for number, (version, cell) in prepared.items()
+        if cell
+    }
+    requests = _requests(setup, accepts)
     # Without a majority, wait for every response: until then it is unknown whether others can find the value.
     responses = yield Round(
         requests, lambda responses: _is_known(requests, responses, setup.needed), wait_for_stragglers=False
@@ -277,7 +294,8 @@ def create(setup: Setup, value: bytes) -> Proposal:
     if not isinstance(evaluate(snapshots, setup.configuration), NoChoice):
         return WriteFailure.REFUSED
     targets, is_blank = _cells_to_take(snapshots, setup.needed)
-    lineage = (FIRST if is_blank else LATER) + setup.fresh()
+    prefix = FIRST if is_blank else LATER
+    lineage = prefix + setup.fresh()
     ballot = Ballot(1, setup.proposer)
 
     def take(version: Any) -> Write:
@@ -285,23 +303,27 @@ def create(setup: Setup, value: bytes) -> Proposal:
         return Write(Acceptor(setup.configuration, lineage, setup.fresh(), ballot, NEVER, blank, b""), version)
 
     def hold(version: Any, cell: Acceptor | None) -> Write:
-        held = cell and cell._replace(promised=Ballot(cell.promised.round + 1, setup.proposer))
-        return Write(held, version) if held else take(version)
+        if cell is None:
+            return take(version)
+        higher = Ballot(cell.promised.round + 1, setup.proposer)
+        return Write(cell._replace(promised=higher), version)
 
     if any(snapshot.cell and snapshot.cell.accepted != NEVER for snapshot in targets.values()):
         # The cells were read at different moments, so a value may have been chosen unseen. The holds exclude that: they
         # succeed only if all cells are still as they were.
-        holds = tuple(hold(*targets[number]) if number in targets else None for number in range(setup.servers))
-        targets = _written(holds, (yield Round(holds, lambda responses: _is_known(holds, responses, setup.servers))))
-        if len(targets) < sum(map(bool, holds)):
+        holds = _requests(setup, {number: hold(version, cell) for number, (version, cell) in targets.items()})
+        responses = yield Round(holds, lambda responses: _is_known(holds, responses, setup.servers))
+        held = _written(holds, responses)
+        if len(held) < len(targets):
             return WriteFailure.REFUSED
-    takes = tuple(take(targets[number].version) if number in targets else None for number in range(setup.servers))
+        targets = held
+    takes = _requests(setup, {number: take(snapshot.version) for number, snapshot in targets.items()})
     responses = yield Round(takes, lambda responses: _is_decided(takes, responses, setup.needed))
     taken = _written(takes, responses)
     if len(taken) < setup.needed:
         return WriteFailure.REFUSED
-    words = {number: snapshot.cell.incarnation for number, snapshot in taken.items() if snapshot.cell}
-    seen = tuple(words.get(number, "") for number in range(setup.servers))
+    incarnations = {number: snapshot.cell.incarnation for number, snapshot in taken.items() if snapshot.cell}
+    seen = tuple(incarnations.get(number, "") for number in range(setup.servers))
     return (yield from _accept(setup, ballot, value, taken, seen))
 
 
@@ -318,7 +340,9 @@ def _cells_to_take(snapshots: Sequence[Response], needed: int) -> tuple[dict[int
     unused = {
         n: snapshot for n, snapshot in responded.items() if snapshot.cell is None or snapshot.cell.accepted == NEVER
     }
-    return (unused if len(unused) >= needed else responded), False
+    if len(unused) >= needed:
+        return unused, False
+    return responded, False
 
 
 def repair(setup: Setup, chosen: Version) -> Generator[Round, Sequence[Response], Version]:
@@ -332,11 +356,12 @@ def repair(setup: Setup, chosen: Version) -> Generator[Round, Sequence[Response]
     if not _is_settled_at(state, chosen):
         return chosen
     known = _seen(snapshots, state)
-    writes = tuple(_repaired(setup, state, known, *numbered) for numbered in enumerate(snapshots))
+    writes = tuple(_repaired(setup, state, known, number, snapshot) for number, snapshot in enumerate(snapshots))
     if any(writes):
-        written = yield Round(writes, lambda responses: _is_known(writes, responses, setup.servers))
+        responses = yield Round(writes, lambda responses: _is_known(writes, responses, setup.servers))
         snapshots = [
-            _snapshot(w, a) if w else snapshot for w, a, snapshot in zip(writes, written, snapshots, strict=True)
+            _snapshot(write, response) if write else snapshot
+            for write, response, snapshot in zip(writes, responses, snapshots, strict=True)
         ]
     # Drop the promise: a one-round write must not carry incarnations that were read after the promise was made.
     return Version(chosen.lineage, chosen.ballot, (Read(),) * setup.servers, snapshots)
@@ -346,12 +371,15 @@ def _repaired(setup: Setup, state: Choice, known: tuple[str, ...], number: int, 
     """Return the write that repairs a server, or None if it did not respond or is up to date."""
     if not isinstance(snapshot, Snapshot):
         return None
-    cell = snapshot.cell if snapshot.cell and snapshot.cell.lineage == state.lineage else None
-    if cell and cell.accepted >= state.ballot:
-        return None
-    # A cell from another lineage counts as lost.
-    incarnation = cell.incarnation if cell else setup.fresh()
-    promised = max(cell.promised, state.ballot) if cell else state.ballot
+    cell = snapshot.cell
+    if cell and cell.lineage == state.lineage:
+        if cell.accepted >= state.ballot:
+            return None
+        incarnation = cell.incarnation
+        promised = max(cell.promised, state.ballot)
+    else:  # the cell is lost. One from another lineage counts as lost too
+        incarnation = setup.fresh()
+        promised = state.ballot
     seen = (*known[:number], incarnation, *known[number + 1 :])
     return Write(
         Acceptor(setup.configuration, state.lineage, incarnation, promised, state.ballot, seen, state.value),
@@ -362,12 +390,20 @@ def _repaired(setup: Setup, state: Choice, known: tuple[str, ...], number: int, 
 def _seen(snapshots: Sequence[Response], state: Choice) -> tuple[str, ...]:
     """Return every server's incarnation, taken from the newest value's `seen` for servers that did not respond."""
     top = max((cell for _, cell in state.cells.values() if cell), key=lambda cell: cell.accepted)
-    return tuple(
-        (snapshot.cell.incarnation if snapshot.cell and snapshot.cell.lineage == state.lineage else "")
-        if isinstance(snapshot, Snapshot)
-        else known
-        for snapshot, known in zip(snapshots, top.seen, strict=True)
-    )
+    seen = []
+    for snapshot, known in zip(snapshots, top.seen, strict=True):
+        if not isinstance(snapshot, Snapshot):
+            seen.append(known)
+        elif snapshot.cell and snapshot.cell.lineage == state.lineage:
+            seen.append(snapshot.cell.incarnation)
+        else:
+            seen.append("")
+    return tuple(seen)
+
+
+def _requests(setup: Setup, writes: dict[int, Write]) -> tuple[Request, ...]:
+    """Return a round's requests for these writes, which are keyed by server index. Other servers are skipped."""
+    return tuple(map(writes.get, range(setup.servers)))
 
 
 def _written(requests: Sequence[Request], responses: Sequence[Response]) -> dict[int, Snapshot]:
@@ -382,8 +418,10 @@ def _written(requests: Sequence[Request], responses: Sequence[Response]) -> dict
 def _tally(requests: Sequence[Request], responses: Sequence[Response]) -> tuple[int, int]:
     """Return how many writes were acknowledged, and how many are still pending."""
     responses = list(responses)  # a late answer may arrive meanwhile
-    pending = responses.count(NO_RESPONSE)  # includes servers that were skipped
-    return len(responses) - pending - responses.count(REFUSED), pending - requests.count(None)
+    silent = responses.count(NO_RESPONSE)
+    written = len(responses) - silent - responses.count(REFUSED)
+    pending = silent - requests.count(None)  # servers that were skipped are silent too
+    return written, pending
 
 
 def _is_decided(requests: Sequence[Request], responses: Sequence[Response], needed: int) -> bool:
