@@ -14,7 +14,8 @@ DEFAULT_PORT = 3306
 
 def connect(parts: SplitResult, options: dict[str, str]) -> MySQLRegister:
     """Return the register for a URL. Raises ValueError if it is invalid."""
-    return MySQLRegister(*access(parts, options), pop_login_source(options))
+    settings, path, mode = access(parts, options)
+    return MySQLRegister(settings, path, mode, pop_login_source(options))
 
 
 def access(parts: SplitResult, options: dict[str, str]) -> tuple[EnsembleSettings, str, str]:
@@ -34,7 +35,7 @@ def access(parts: SplitResult, options: dict[str, str]) -> tuple[EnsembleSetting
         if host not in ("", "localhost"):
             raise ValueError(f"socket={path} is local. Remove the host {host}")
         parts = parts._replace(netloc=f"{userinfo}{at}localhost")
-    if tls != "false":  # a true value has become an ssl-mode
+    if tls != "false":  # `with_own_options` has already turned a true value into an ssl-mode
         raise ValueError(f"ssl={tls} is invalid. Use true or false")
     settings = parse_settings(parts, options, DEFAULT_PORT)
     if "/" in settings.prefix:

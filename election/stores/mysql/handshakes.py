@@ -32,9 +32,13 @@ def wait_for_turn(endpoint: tuple[str, int], timeout: float) -> None:
         TimeoutError: the delay exceeds `timeout` seconds.
     """
     deadline = time.monotonic() + timeout
-    while times := list(_pending_with(endpoint).values()):
+    while True:
+        timed_out_at = list(_pending_with(endpoint).values())  # a copy: other threads remove entries
+        if not timed_out_at:
+            return
+        delay = (len(timed_out_at) - FREE_HANDSHAKES) * DELAY_PER_HANDSHAKE_SECONDS
         now = time.monotonic()
-        if now >= max(times) + (len(times) - FREE_HANDSHAKES) * DELAY_PER_HANDSHAKE_SECONDS:
+        if now >= max(timed_out_at) + delay:
             return
         if now >= deadline:
             raise TimeoutError(NO_GREETING)

@@ -106,15 +106,15 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
     def _validate(self, session: MySQLSession, endpoint: object) -> None:
         """Create the table and metadata row if missing. Raise `StoreUnavailable` for an unsuitable server or table."""
-        number, read_only, server, engine, columns = _state(session)
+        version_text, read_only, server, engine, columns = _state(session)
         if engine is None and not read_only:
             session.execute(CREATE_TABLE)
-            number, read_only, server, engine, columns = _state(session)
-        product = "MariaDB" if "MariaDB" in number else "MySQL"
-        version = tuple(map(int, re.findall(r"\d+", number)[:2]))
+            version_text, read_only, server, engine, columns = _state(session)
+        product = "MariaDB" if "MariaDB" in version_text else "MySQL"
+        version = tuple(map(int, re.findall(r"\d+", version_text)[:2]))
         oldest = ".".join(map(str, MIN_SERVER_VERSION[product]))
         reasons = [
-            (version < MIN_SERVER_VERSION[product], f"is {product} {number}. Use {oldest} or later"),
+            (version < MIN_SERVER_VERSION[product], f"is {product} {version_text}. Use {oldest} or later"),
             (read_only, "is read-only, probably a replica. Connect to the primary, or list all servers"),
             (
                 columns != COLUMNS,
@@ -125,11 +125,7 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         for failed, text in reasons:
             if failed:
                 raise StoreUnavailable(f"MySQL at {session.endpoint} {text}", permanent=not read_only)
-        rows = session.execute(_READ_METADATA)[0][1]
-        identity, _, last = rows[0][0].partition(b" ") if rows else (uuid.uuid4().hex.encode(), b"", b"")
-        if last != server.encode() and not (rows and session.execute(_MULTI_PRIMARY)[0][1]):
-            data = b"%b %b" % (identity, server.encode())
-            session.execute(_write(b"", data, secrets.token_bytes(8), rows[0][1] if rows else None))
+        _record_primary(session, server.encode())
 
     def _execute(self, *statements: str) -> list[tuple[int, Sequence[Row]]]:
         """Run the statements in one transaction that first sets `@politics_generation`, and return their results."""
@@ -137,13 +133,16 @@ class MySQLRegister(SessionRegister[MySQLSession]):
             return session.execute(_GENERATION, *statements)[1:]
 
     def _current_generation(self) -> str:
-        ((_, ((generation,),)),) = self._execute("SELECT @politics_generation")
+        ((_, rows),) = self._execute("SELECT @politics_generation")
+        generation = rows[0][0]
         return self._record_generation(generation, b"")[0]
 
     def identity(self) -> str:
         """Return a random ID stored in the table."""
         ((_, rows),) = self._execute(_READ_METADATA)
-        return store_identity("mysql", rows[0][0].partition(b" ")[0] if rows else b"")
+        metadata = rows[0][0] if rows else b""
+        identity, _, _primary = metadata.partition(b" ")
+        return store_identity("mysql", identity)
 
     def read_batch(self, names: Sequence[str]) -> list[Cell | None]:
         """Read the cells in one statement."""
@@ -171,13 +170,15 @@ class MySQLRegister(SessionRegister[MySQLSession]):
         order = sorted(range(len(swaps)), key=lambda number: swaps[number].name.encode())
         versions = [secrets.token_bytes(8) for _ in swaps]
         found: list[Version | None] = [None] * len(swaps)
+        statements = [_statement(swaps[number], versions[number]) for number in order]
         try:
-            ((_, ((generation,),)), *done) = self._execute(
-                "SELECT @politics_generation", *(_statement(swaps[number], versions[number]) for number in order)
-            )
-        except RolledBack:
-            done = []
-        for number, (changed, _) in zip(order, done, strict=False):
+            results = self._execute("SELECT @politics_generation", *statements)
+        except RolledBack:  # every swap has failed
+            answers += found
+            return
+        _, rows = results[0]
+        generation = rows[0][0]
+        for number, (changed, _) in zip(order, results[1:], strict=False):
             if changed:
                 found[number] = self._record_generation(generation, versions[number])
         answers += found
@@ -199,12 +200,30 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
 def _state(session: MySQLSession) -> tuple[str, bool, str, str | None, set[Row]]:
     """Return the server's version, read-only flag and name, and the table's engine and columns."""
-    (_, ((number, server, engine, *flags),)), (_, columns) = session.execute(
+    (_, rows), (_, columns) = session.execute(
         f"SELECT VERSION(), {_SERVER_NAME}, "
         f"(SELECT engine FROM information_schema.tables {_WHERE_OUR_TABLE}), {READ_ONLY_FLAGS}",
         f"SELECT column_name, column_type, column_key FROM information_schema.columns {_WHERE_OUR_TABLE}",
     )
-    return number, is_any_on(flags), server, engine, set(columns)
+    version_text, server, engine, *read_only_flags = rows[0]
+    return version_text, is_any_on(read_only_flags), server, engine, set(columns)
+
+
+def _record_primary(session: MySQLSession, server: bytes) -> None:
+    """Create the metadata row, or rewrite it if it names another server. That starts a new generation."""
+    ((_, rows),) = session.execute(_READ_METADATA)
+    if rows:
+        metadata, version = rows[0]
+        identity, _, last_primary = metadata.partition(b" ")
+        if last_primary == server:
+            return
+        ((_, multi_primary_settings),) = session.execute(_MULTI_PRIMARY)
+        if multi_primary_settings:  # every server is a primary, so another name does not mean a failover
+            return
+    else:
+        identity = uuid.uuid4().hex.encode()
+        version = None
+    session.execute(_write(b"", b"%b %b" % (identity, server), secrets.token_bytes(8), version))
 
 
 def is_any_on(flags: Iterable[object]) -> bool:

@@ -100,6 +100,7 @@ class MySQLSession:
                 found.append((cursor.rowcount, cursor.fetchall()))
         except (pymysql.MySQLError, OSError) as exc:
             raise self._unavailable(exc) from exc
+        # The first `nextset` has skipped the result of START TRANSACTION. The last result is that of COMMIT.
         return found[:-1]
 
     def close(self) -> None:
@@ -108,20 +109,22 @@ class MySQLSession:
             self._mysql.close()
 
     def _unavailable(self, exc: Exception) -> StoreUnavailable:
-        code = exc.args[0] if isinstance(exc, pymysql.MySQLError) and len(exc.args) > 1 else 0
-        text = " ".join(str(exc.args[1] if code else exc).split()) or type(exc).__name__
+        has_code = isinstance(exc, pymysql.MySQLError) and len(exc.args) > 1  # its arguments are (code, message)
+        code = exc.args[0] if has_code else 0
+        reason = exc.args[1] if code else exc
+        text = " ".join(str(reason).split()) or type(exc).__name__
         # PyMySQL has one code for every failure to connect and one for every lost connection. Only the text differs.
         permanent = code in _PERMANENT_CODES or isinstance(exc, StoreRefused) or "certificate verify failed" in text
         advice = HOSTNAME_MISMATCH_HINT if "mismatch, certificate" in text else _ADVICE.get(code, "")
         if code == CR.CR_SERVER_LOST and "timed out" in text:
             advice = f"the server is overloaded or unreachable, or {_LOCKED}"
         if isinstance(exc, RuntimeError):  # PyMySQL needs a library to encrypt the password
-            permanent, advice = (
-                True,
-                "install it with pip, or enable TLS with ssl=true or ca=, which needs no cryptography",
-            )
+            permanent = True
+            advice = "install it with pip, or enable TLS with ssl=true or ca=, which needs no cryptography"
         error_class = RolledBack if code in _ROLLED_BACK else StoreUnavailable
-        message = f"MySQL at {self.endpoint} cannot be used: {text}{advice and f' ({advice})'}"
+        message = f"MySQL at {self.endpoint} cannot be used: {text}"
+        if advice:
+            message += f" ({advice})"
         return error_class(message, permanent=permanent)
 
 
@@ -170,7 +173,9 @@ def open_connection(
         wait_for_greeting(connection, sock, endpoint, options["read_timeout"])
     fileno = sock.fileno()  # unchanged by the TLS upgrade
     connection.connect(sock)
-    if context and sock.fileno() >= 0:  # PyMySQL before 1.2 falls back to plain text, leaving this socket unwrapped
+    # PyMySQL before 1.2 silently falls back to plain text. Only a TLS upgrade detaches `sock` from its descriptor.
+    is_plain_text = sock.fileno() >= 0
+    if context and is_plain_text:
         connection.close()
         raise StoreRefused("it does not support TLS")
     return connection, fileno

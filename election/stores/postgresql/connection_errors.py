@@ -36,7 +36,9 @@ def describe_endpoint(settings: Mapping[str, Any]) -> str:
         return settings.get(name, os.environ.get(variable))
 
     host = setting("host", "PGHOST") or setting("hostaddr", "PGHOSTADDR") or "localhost"
-    return f"{host}:{setting('port', 'PGPORT') or 5432}/{setting('dbname', 'PGDATABASE') or ''}"
+    port = setting("port", "PGPORT") or 5432
+    database = setting("dbname", "PGDATABASE") or ""
+    return f"{host}:{port}/{database}"
 
 
 def _server_objection(error: str) -> str:

@@ -25,6 +25,7 @@ class Notifications:
     def __init__(self, connect: Callable[[], PostgreSQLSession]) -> None:
         self._connect = connect
         self._wanted = dict[str, str]()
+        """The names of the watched cells, by channel."""
         self._closed = False
         self._waker: socket.socket | None = None
         """Sending a byte here wakes the listener thread."""
@@ -38,21 +39,25 @@ class Notifications:
             listening = dict[str, str]()
             while not self._closed:
                 wanted = self._wanted.copy()
-                changes = [f"LISTEN {item}" for item in sorted(wanted.keys() - listening.keys())]
-                changes += [f"UNLISTEN {item}" for item in sorted(listening.keys() - wanted.keys())]
+                added = wanted.keys() - listening.keys()
+                removed = listening.keys() - wanted.keys()
+                changes = [f"LISTEN {channel}" for channel in sorted(added)]
+                changes += [f"UNLISTEN {channel}" for channel in sorted(removed)]
                 (row,) = session.execute("SELECT pg_backend_pid(), pg_is_in_recovery()")[-1]
                 # A pooler multiplexes its sessions and does not forward notifications. Check before LISTEN, or the
                 # subscription would leak to the session's next user.
-                if row != [b"%d" % session.pid, b"f"]:
+                is_direct_to_primary = row == [b"%d" % session.pid, b"f"]
+                if not is_direct_to_primary:
                     raise StoreUnavailable("Notifications do not work through a connection pooler")
                 if changes:
                     session.execute(*changes)
-                # A cell may have changed before the subscription took effect.
-                added = wanted.keys() - listening.keys()
                 listening = wanted
                 while True:
-                    yield [listening[item] for item in added | session.notified_channels() if item in listening]
-                    if _wait_for_activity(wakeups, session.fileno()):
+                    # A cell that was just added may have changed before its subscription took effect.
+                    changed = added | session.notified_channels()
+                    yield [listening[channel] for channel in changed if channel in listening]
+                    must_check_session = _wait_for_activity(wakeups, session.fileno())
+                    if must_check_session:
                         break
                     added = set()
 

@@ -40,8 +40,11 @@ def default_settings(given: Iterable[str]) -> Settings:
     On macOS, libpq may crash in a forked process when it negotiates GSS encryption. psycopg[binary] 3.3 and later
     disable that by default, but other builds do not.
     """
-    chosen = {"gssencmode", "service"}.intersection(given) or {"PGGSSENCMODE", "PGSERVICE"}.intersection(os.environ)
-    return {"gssencmode": "disable"} if sys.platform == "darwin" and not chosen else {}
+    set_in_url = any(name in ("gssencmode", "service") for name in given)
+    set_in_environment = "PGGSSENCMODE" in os.environ or "PGSERVICE" in os.environ
+    if sys.platform == "darwin" and not (set_in_url or set_in_environment):
+        return {"gssencmode": "disable"}
+    return {}
 
 
 def parse(url: str) -> Settings:
@@ -53,10 +56,7 @@ def parse(url: str) -> Settings:
     try:
         settings: Settings = {"fallback_application_name": "politics", **conninfo_to_dict(url)}
     except (psycopg.Error, UnicodeError) as exc:
-        text, _, quoted = str(exc).partition(': "')
-        text = UNESCAPED_PASSWORD_HINT if text == "invalid percent-encoded token" else text
-        option = quoted.rstrip().rstrip('"') if text == "invalid URI query parameter" else ""
-        raise ValueError(f"unknown option {option}" if option.isidentifier() else text) from None
+        raise ValueError(_without_url(str(exc))) from None
     ports = str(settings.get("port", "")).split(",")
     has_invalid_port = any(port and not port.isdecimal() for port in ports)
     has_stray_at_sign = "@" in f"{settings.get('host')}{settings.get('dbname')}"
@@ -64,6 +64,17 @@ def parse(url: str) -> Settings:
         # libpq mistook part of the password for a port, host or database name, which its errors would reveal.
         raise ValueError(UNESCAPED_PASSWORD_HINT)
     return settings
+
+
+def _without_url(parse_error: str) -> str:
+    """Return libpq's message without the part of the URL that it quotes, which may belong to the password."""
+    text, _, quoted = parse_error.partition(': "')
+    if text == "invalid percent-encoded token":
+        return UNESCAPED_PASSWORD_HINT
+    option = quoted.rstrip().rstrip('"')
+    if text == "invalid URI query parameter" and option.isidentifier():
+        return f"unknown option {option}"
+    return text
 
 
 def attempts(settings: Settings) -> list[Settings]:
@@ -94,10 +105,10 @@ class PostgreSQLSession:
         self._settings = settings
         self._timeout = timeout
         # The server times out first, even while waiting for a lock, so abandoned sessions do not pile up.
-        # Its limit is 90% of ours, in milliseconds.
+        statement_timeout_ms = max(1, int(timeout * 900))  # 90% of ours
         self.preamble = [
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
-            f"SET LOCAL statement_timeout = {max(1, int(timeout * 900))}",
+            f"SET LOCAL statement_timeout = {statement_timeout_ms}",
         ]
         """The statements that start every transaction."""
         try:
@@ -146,7 +157,7 @@ class PostgreSQLSession:
         """Return the channels notified since the last call, without blocking."""
         try:
             self._pg.consume_input()
-            while note := self._pg.notifies():
+            for note in iter(self._pg.notifies, None):
                 self._on_notify(note)
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, self._settings) from exc
@@ -192,18 +203,25 @@ class TimeoutConnection(psycopg.Connection[Any]):
 
 
 def _wait(steps: Generator[Any, Any, Any], fileno: int, deadline: float) -> Any:
-    """Drive a psycopg generator and return its result. Raises TimeoutError at the deadline."""
+    """Drive a psycopg generator and return its result. Raises TimeoutError at the deadline.
+
+    The generator yields the socket events that it is waiting for, and is sent those that have occurred.
+    """
     try:
         step = next(steps)
         while True:
             # While connecting, the socket may change, so psycopg yields it with each step.
-            fileno, wanted = step if isinstance(step, tuple) else (fileno, step)
+            if isinstance(step, tuple):
+                fileno, wanted = step
+            else:
+                wanted = step
             with new_selector() as selector:
                 selector.register(fileno, wanted)  # psycopg's wait flags equal the `selectors` events
                 found = selector.select(max(0.0, deadline - time.monotonic()))
             if not found:
                 raise TimeoutError("timed out")
-            step = steps.send(found[0][1])
+            _, events = found[0]
+            step = steps.send(events)
     except StopIteration as end:
         return end.value
 
@@ -220,11 +238,13 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
         permanent = any(item in text for item in _PERMANENT_MESSAGES)
     if state == "42501":  # insufficient_privilege
         text += " (grant SELECT, INSERT, UPDATE and DELETE on politics_cells, and CREATE on its schema to create it)"
-    elif state and state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # that means wrong column types
-        text += " (use PostgreSQL itself: CockroachDB and other compatible databases lack features that leases need)"
-    elif not state and (advice := advice_on_settings(text, settings)):
-        text += f" ({advice})"
-        permanent = True
     elif state == "57014":  # query_canceled, as by statement_timeout
         text += " (the server is overloaded, or another transaction has locked politics_cells)"
+    elif not state:
+        advice = advice_on_settings(text, settings)
+        if advice:
+            text += f" ({advice})"
+            permanent = True
+    elif state.startswith(_NOT_POSTGRESQL) and "operator" not in text:  # a missing operator means wrong column types
+        text += " (use PostgreSQL itself: CockroachDB and other compatible databases lack features that leases need)"
     return StoreUnavailable(f"PostgreSQL at {describe_endpoint(settings)} cannot be used: {text}", permanent=permanent)

@@ -7,6 +7,9 @@ from pathlib import Path
 
 _AT_FDCWD = -100
 _STATX_BTIME = 0x800
+_STATX_BYTES = 256
+_STX_BTIME_OFFSET = 80
+"""Where `struct statx` has `stx_btime`. It starts with `stx_mask`, which says what fields were filled in."""
 
 
 def file_id(path: Path) -> tuple[int, int] | None:
@@ -20,18 +23,22 @@ def file_id(path: Path) -> tuple[int, int] | None:
 
 def birth_time(path: Path) -> str:
     """Return a file's birth time (in seconds on Linux), or "" if it is unavailable."""
-    if born := getattr(os.stat(path), "st_birthtime_ns", None) or getattr(os.stat(path), "st_birthtime", None):
+    born = getattr(os.stat(path), "st_birthtime_ns", None) or getattr(os.stat(path), "st_birthtime", None)
+    if born:
         return str(born)
-    # `os.stat` has no birth time on Linux. In `struct statx`, `stx_mask` is at offset 0 and `stx_btime` at offset 80.
+    # `os.stat` has no birth time on Linux, so call `statx`.
     try:
         import ctypes  # some Python builds lack it
 
-        found = ctypes.create_string_buffer(256)
+        found = ctypes.create_string_buffer(_STATX_BYTES)
         failed = ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, found)
     except (ImportError, AttributeError, OSError, TypeError):
         return ""
-    known = not failed and struct.unpack_from("=I", found)[0] & _STATX_BTIME
-    return "{}.{:09}".format(*struct.unpack_from("=qI", found, 80)) if known else ""
+    (mask,) = struct.unpack_from("=I", found)
+    if failed or not mask & _STATX_BTIME:
+        return ""
+    seconds, nanoseconds = struct.unpack_from("=qI", found, _STX_BTIME_OFFSET)
+    return f"{seconds}.{nanoseconds:09}"
 
 
 def enable_full_sync(db: sqlite3.Connection) -> None:

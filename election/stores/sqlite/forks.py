@@ -36,8 +36,9 @@ def close_before_fork(file: ProcessLocal[ConnectionHolder[Any]]) -> None:
 def _before_fork() -> None:
     _fork_lock.acquire()
     for file in _files:
+        holder = file.peek()
         # The timeout avoids a deadlock when a signal handler forks while this thread holds the lock.
-        if (holder := file.peek()) and holder.lock.acquire(timeout=FORK_WAIT_SECONDS):
+        if holder and holder.lock.acquire(timeout=FORK_WAIT_SECONDS):
             _held_locks.append(holder.lock)
             with contextlib.suppress(sqlite3.Error):
                 holder.disconnect()

@@ -40,22 +40,27 @@ class WriterPresence:
 
             location = _locate(self._path)
             for directory, offset in _open_ancestors(self._path):
-                weakref.finalize(self, os.close, directory).atexit = False
-                for start in (offset, _offset(location)) if location else (offset,):
+                finalizer = weakref.finalize(self, os.close, directory)
+                finalizer.atexit = False
+                starts = [offset]
+                if location:
+                    starts.append(_offset(location))
+                for start in starts:
                     with contextlib.suppress(OSError):  # this file system cannot answer `may_have_writers` either
                         fcntl.fcntl(directory, _F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK, os.SEEK_SET, start, 1, 0))
         self.is_marked = True
 
     def may_have_writers(self) -> bool:
         """Return False only if no live register has written to this path."""
-        locked: list[bool] = []
+        locked: list[bool] = []  # one item for each ancestor that could be probed
         if sys.platform == "linux":
             import fcntl
 
             for directory, offset in _open_ancestors(self._path):
                 with contextlib.suppress(OSError):
                     probe = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0)
-                    locked.append(_FLOCK.unpack(fcntl.fcntl(directory, _F_OFD_GETLK, probe))[0] != fcntl.F_UNLCK)
+                    lock_type, *_ = _FLOCK.unpack(fcntl.fcntl(directory, _F_OFD_GETLK, probe))
+                    locked.append(lock_type != fcntl.F_UNLCK)
                 os.close(directory)
         if self.is_marked or not locked or any(locked):
             return True
@@ -65,7 +70,7 @@ class WriterPresence:
 
 def _offset(name: str | Path) -> int:
     """Return the offset of the byte whose lock stands for `name`."""
-    return int.from_bytes(hashlib.sha256(os.fsencode(name)).digest()[:7])
+    return int.from_bytes(hashlib.sha256(os.fsencode(name)).digest()[:7])  # 7 bytes fit in a signed 64-bit offset
 
 
 def _open_ancestors(path: Path) -> Iterator[tuple[int, int]]:
@@ -104,7 +109,8 @@ def _locate(path: Path) -> str:
             parent = _locate_open(f"/proc/self/fd/{directory}")
         finally:
             os.close(directory)
-        return parent and os.path.join(parent, path.name)
+        if parent:
+            return os.path.join(parent, path.name)
     return ""
 
 
@@ -117,10 +123,12 @@ def _locate_open(descriptor: str) -> str:
     path = Path(os.readlink(descriptor).removesuffix(" (deleted)"))
     mount_ids = re.findall(rb"^mnt_id:\s*(\d+)", Path(process, "fdinfo", number).read_bytes(), re.MULTILINE)
     for line in Path(process, "mountinfo").read_bytes().split(b"\n"):
-        if line.partition(b" ")[0] in mount_ids:
-            device, root, mount_point = map(_unescape, line.split(b" ")[2:5])
+        fields = line.split(b" ")  # mount ID, parent's ID, device, root, mount point, …
+        if fields[0] in mount_ids:
+            device, root, mount_point = map(_unescape, fields[2:5])
             if path.is_relative_to(mount_point):
-                return f"{device}:{root.removesuffix('//deleted') / path.relative_to(mount_point)}"
+                path_from_root = Path(root.removesuffix("//deleted"), path.relative_to(mount_point))
+                return f"{device}:{path_from_root}"
     return ""
 
 
