@@ -63,17 +63,25 @@ class EtcdConnection:
     def __init__(self, host: str, port: int, settings: EnsembleSettings) -> None:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.socket: socket.socket | None = None
-        self.dropped = self.closed = False
+        self.dropped = False
+        """Whether a request found the connection closed, and so was never sent."""
+        self.closed = False
+        """Whether `close` was called."""
         self.generation = Generation("", "", 0)
         self.connected_at = math.inf
+        """When the register finished checking the generation. Infinite until then."""
         self._headers = {"Content-Type": "application/json"}
         self._settings = settings
         session = Session()
         # Ignore proxy variables and ~/.netrc.
         session.trust_env = False
         session.verify = settings.ca or True
-        session.cert = (settings.cert, settings.key) if settings.cert and settings.key else settings.cert
+        if settings.cert and settings.key:
+            session.cert = settings.cert, settings.key
+        else:
+            session.cert = settings.cert
         adapter = HTTPAdapter(pool_connections=1, pool_maxsize=1, max_retries=0)
+        # urllib3 has no option against reconnecting, so replace the classes from which it builds its pools.
         classes = adapter.poolmanager.pool_classes_by_scheme
         adapter.poolmanager.pool_classes_by_scheme = {
             scheme: self._without_reconnect(pool) for scheme, pool in classes.items()
@@ -90,17 +98,21 @@ class EtcdConnection:
         self._client = Etcd3Client(host, port, scheme, timeout=settings.timeout, api_path="/v3/", session=session)
 
     def _without_reconnect(self, pool: Any) -> Any:
-        connection = self
+        """Return a subclass of this urllib3 pool class that opens one socket at most.
+
+        A pool builds its connections from `ConnectionCls`, and calls their `connect` whenever it needs a socket.
+        """
+        owner = self
 
         class Connection(pool.ConnectionCls):  # type: ignore[misc]
             def connect(self) -> None:
-                if connection.socket is None and not connection.closed:
+                if owner.socket is None and not owner.closed:
                     super().connect()
-                    connection.socket = self.sock
-                    if not connection.closed:  # another thread may just have closed it
+                    owner.socket = self.sock
+                    if not owner.closed:  # another thread may just have closed it
                         return
                     self.close()
-                connection.dropped = True
+                owner.dropped = True
                 raise ConnectionError("the connection was closed")
 
         # urllib3's default queue has a lock. A child forked while another thread holds it would hang at exit.
@@ -138,9 +150,12 @@ class EtcdConnection:
         if connecting and message.startswith("404") and self._reaches_etcd():
             return StoreUnavailable(text + GATEWAY_HINT, permanent=True)
         if connecting and TLS_MISMATCH.search(message):
-            tls = self._settings.tls
-            text += " (if it does not use TLS, use etcd://)" if tls else " (if it requires TLS, use etcds://)"
-        permanent = is_untrusted(exc) or bool(code and PERMANENT_ERRORS.search(message))
+            if self._settings.tls:
+                text += " (if it does not use TLS, use etcd://)"
+            else:
+                text += " (if it requires TLS, use etcds://)"
+        denied_by_etcd = bool(code and PERMANENT_ERRORS.search(message))
+        permanent = is_untrusted(exc) or denied_by_etcd
         if self.dropped or code == UNAUTHENTICATED or OUTDATED_TOKEN.search(message):
             return NotApplied(text, permanent=permanent)
         return StoreUnavailable(text, permanent=permanent)
@@ -189,8 +204,8 @@ class EtcdConnection:
         """Send one request and yield the JSON lines of its streaming response."""
         with self.errors():
             timeouts = (self._settings.timeout, WATCH_IDLE_SECONDS)
-            url, session = self._client.get_url(path), self._session
-            with session.post(
+            url = self._client.get_url(path)
+            with self._session.post(
                 url, data=json.dumps(body), headers=self._headers, timeout=timeouts, stream=True, allow_redirects=False
             ) as response:
                 response.raise_for_status()
@@ -213,10 +228,12 @@ class EtcdConnection:
 
 def _describe_error(exc: BaseException) -> tuple[str, int | None]:
     """Return an error's message, and its gRPC status if it came from etcd."""
-    text = (exc.detail_text if isinstance(exc, Etcd3Exception) else None) or str(exc) or type(exc).__name__
-    with contextlib.suppress(*_PARSE_ERRORS):
-        message = json.loads(text)
-        return str(message.get("error") or message["message"])[:MAX_ERROR_LENGTH], message.get("code")
+    detail = exc.detail_text if isinstance(exc, Etcd3Exception) else None
+    text = detail or str(exc) or type(exc).__name__
+    with contextlib.suppress(*_PARSE_ERRORS):  # etcd's own errors are JSON
+        body = json.loads(text)
+        message = str(body.get("error") or body["message"])
+        return message[:MAX_ERROR_LENGTH], body.get("code")
     # The libraries wrap network errors in several verbose layers. Use the innermost message.
     cause = exc.__context__
     while cause is not None:

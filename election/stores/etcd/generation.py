@@ -35,7 +35,10 @@ class Generation(NamedTuple):
 def parse_generation(value: bytes | None) -> Generation | None:
     """Parse the output of `Generation.dump`. Return None for anything else."""
     found = re.fullmatch(rb"([0-9a-f]{32}) (\d{1,20}) (-?\d{1,19})", value or b"")
-    return Generation(found[1].decode(), found[2].decode(), int(found[3])) if found else None
+    if not found:
+        return None
+    name, cluster, bound = found.groups()
+    return Generation(name.decode(), cluster.decode(), int(bound))
 
 
 class MemberState(NamedTuple):

@@ -14,7 +14,8 @@ def revision(response: Json) -> int:
 
 def base64(value: str | bytes) -> str:
     """Encode as base64, converting strings to UTF-8 first."""
-    return b64encode(value.encode() if isinstance(value, str) else value).decode()
+    raw = value.encode() if isinstance(value, str) else value
+    return b64encode(raw).decode()
 
 
 def compare(key: str, *, value: bytes | None = None, mod: int = 0) -> Json:
@@ -36,13 +37,15 @@ def delete(key: str) -> Json:
 
 def key_range(key: str, *, keys_only: bool = False, prefix_match: bool = False) -> Json:
     """Read a key, or with `prefix_match` all keys that have it as a prefix."""
-    return {"request_range": (prefix_range(key) if prefix_match else {"key": base64(key)}) | {"keys_only": keys_only}}
+    keys = prefix_range(key) if prefix_match else {"key": base64(key)}
+    return {"request_range": keys | {"keys_only": keys_only}}
 
 
 def prefix_range(prefix: str) -> Json:
     """Return the range of all keys that start with `prefix`."""
-    end = prefix.encode()
-    return {"key": base64(prefix), "range_end": base64(end[:-1] + bytes([end[-1] + 1]))}
+    end = bytearray(prefix.encode())
+    end[-1] += 1  # the first key that does not have the prefix
+    return {"key": base64(prefix), "range_end": base64(bytes(end))}
 
 
 def transaction(compare: Sequence[Json], success: Sequence[Json], failure: Sequence[Json] = ()) -> Json:

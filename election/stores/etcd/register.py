@@ -71,11 +71,13 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         holder = self._holder.get()
         with holder.lock:
             holder.disconnect_if_dead()
+            # One attempt per member, and a spare one for a request that had no effect.
             for remaining in reversed(range(len(self.endpoints) + 1)):
                 connection = holder.connection or self._connect()
-                name, value = connection.generation.name, connection.generation.dump()
+                name = connection.generation.name
+                same_generation = compare(self._generation_key, value=connection.generation.dump())
                 try:
-                    response = connection.transact([compare(self._generation_key, value=value)], operations(name))
+                    response = connection.transact([same_generation], operations(name))
                     with connection.errors():
                         if response.get("succeeded"):
                             self._highest_seen[name] = max(self._highest_seen[name], revision(response))
@@ -105,16 +107,16 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
             if stored and not was_restored(stored, first, second, self._highest_seen.get(stored.name, 0)):
                 break
             stored = Generation(uuid.uuid4().hex, second.cluster, lower_bound(first, second))
-            if connection.transact(
-                [compare(self._generation_key, mod=mod)], [put(self._generation_key, stored.dump())]
-            ).get("succeeded"):
+            unchanged = compare(self._generation_key, mod=mod)
+            response = connection.transact([unchanged], [put(self._generation_key, stored.dump())])
+            if response.get("succeeded"):
                 break
         if stored.name not in self._highest_seen:
-            self._highest_seen = dict.fromkeys(
-                self._highest_seen, math.inf
-            )  # seeing one of these again means a restore
+            # If an earlier generation reappears, the cluster was restored.
+            self._highest_seen = dict.fromkeys(self._highest_seen, math.inf)
         self._highest_seen.setdefault(stored.name, second.revision)
-        connection.generation, connection.connected_at = stored, SystemClock().now()
+        connection.generation = stored
+        connection.connected_at = SystemClock().now()
 
     def identity(self) -> str:
         """Return a random ID stored under the prefix."""
@@ -124,7 +126,9 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
         def parse(_: EtcdConnection, response: Json) -> bytes:
             done = response["responses"][0]["response_txn"]
-            existing = None if done.get("succeeded") else first_entry(done["responses"][0]["response_range"])
+            if done.get("succeeded"):
+                return name
+            existing = first_entry(done["responses"][0]["response_range"])
             return existing[0] if existing else name
 
         return store_identity("etcd", self._execute(lambda _: [create_if_missing], parse))
@@ -140,6 +144,8 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         return [(generation, item[1]) if item else None for item in cells]
 
     def _ranges(self, names: Sequence[str], *, keys_only: bool) -> tuple[list[tuple[bytes, int] | None], str]:
+        """Return each cell's (data, revision of its last write) or None, and the generation's name."""
+
         def parse(connection: EtcdConnection, response: Json) -> tuple[list[tuple[bytes, int] | None], str]:
             return [first_entry(item["response_range"]) for item in response["responses"]], connection.generation.name
 
@@ -155,7 +161,8 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
         def operation(generation: str, swap: Swap) -> Json:
             key = self._cells + swap.name
-            return transaction([_at_version(key, swap.expected or (generation, 0), generation)], [put(key, swap.data)])
+            expected = swap.expected or (generation, 0)  # a missing key has revision 0
+            return transaction([_at_version(key, expected, generation)], [put(key, swap.data)])
 
         def parse(connection: EtcdConnection, response: Json) -> list[Version | None]:
             version = connection.generation.name, revision(response)
@@ -172,13 +179,14 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
             return transaction([_at_version(key, version, generation)], [delete(key)])
 
         def parse(_: EtcdConnection, response: Json) -> int:
-            return sum(bool(item["response_txn"].get("succeeded")) for item in response.get("responses", ()))
+            return sum(1 for item in response.get("responses", ()) if item["response_txn"].get("succeeded"))
 
         return self._execute(lambda generation: [operation(generation, *item) for item in cells], parse, retry=False)
 
     def remembers(self, seconds: float) -> bool:
         """Return whether the connection is `seconds` old. A restore would have broken it."""
         now = SystemClock().now()
+        # The read only proves that the connection is still alive.
         connected_at = self._execute(
             lambda _: [key_range(self._generation_key)], lambda connection, _: connection.connected_at
         )
@@ -205,7 +213,10 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
 def _at_version(key: str, version: Version, generation: str) -> Json:
     """Return the condition that a key still has `version` in the current `generation`."""
-    return compare(key, mod=version[1] if version[0] == generation else NO_REVISION)
+    read_in_generation, mod = version
+    if read_in_generation != generation:
+        mod = NO_REVISION
+    return compare(key, mod=mod)
 
 
 class _WatchStream(HintStream):
@@ -219,14 +230,16 @@ class _WatchStream(HintStream):
         self._prefix = prefix
 
     def __iter__(self) -> Iterator[set[str] | None]:
-        request = {"create_request": prefix_range(self._prefix) | {"key": base64(self._prefix + "\n")}}
+        first_key = self._prefix + "\n"  # the character after the tab
+        request = {"create_request": prefix_range(self._prefix) | {"key": base64(first_key)}}
         for message in self._connection.stream("/watch", request):
             with self._connection.errors():
                 result = message["result"]
                 if result.get("canceled"):
                     return
                 keys = [b64decode(event["kv"]["key"]) for event in result.get("events", ())]
-            yield {key.decode(errors="replace").removeprefix(self._prefix) for key in keys} if keys else None
+            names = {key.decode(errors="replace").removeprefix(self._prefix) for key in keys}
+            yield names or None
 
     def close(self) -> None:
         """End the watch."""

@@ -22,7 +22,8 @@ def connect(parts: SplitResult, options: dict[str, str]) -> KubernetesRegister:
         ValueError: The namespace or an option is invalid.
     """
     timeout = pop_timeout(options, DEFAULT_TIMEOUT_SECONDS)
-    if parts.path.strip("/") or parts.fragment or (parts.netloc and not _NAMESPACE.fullmatch(parts.netloc)):
+    has_invalid_namespace = parts.netloc and not _NAMESPACE.fullmatch(parts.netloc)
+    if has_invalid_namespace or parts.path.strip("/") or parts.fragment:
         raise ValueError("expected kubernetes:// or kubernetes://NAMESPACE. To select a cluster, add ?context=NAME")
     kubeconfig = os.path.expanduser(options.pop("kubeconfig", ""))
     if kubeconfig and not os.path.isfile(kubeconfig):
@@ -30,9 +31,11 @@ def connect(parts: SplitResult, options: dict[str, str]) -> KubernetesRegister:
     announce = options.pop("announce", "no")
     if announce not in ("yes", "no"):
         raise ValueError(f"announce={announce} is not yes or no")
+    if kubeconfig:
+        kubeconfig = os.path.abspath(kubeconfig)
     settings = ClusterSettings(
         namespace=parts.netloc,
-        kubeconfig=kubeconfig and os.path.abspath(kubeconfig),
+        kubeconfig=kubeconfig,
         context=options.pop("context", ""),
         timeout=timeout,
     )

@@ -73,8 +73,12 @@ class ClusterAccess:
 
 def auth_provider_token(provider: Json) -> str:
     """Return the token of a user's legacy `auth-provider` entry other than OIDC. The client may refresh it."""
-    entries = {"context": {"cluster": "-", "user": "-"}, "cluster": {"server": ""}, "user": {"auth-provider": provider}}
-    config = {f"{kind}s": [{"name": "-", kind: entry}] for kind, entry in entries.items()}
+    # The client runs a provider only while it loads a kubeconfig, so give it the smallest one that has this entry.
+    config = {
+        "contexts": [{"name": "-", "context": {"cluster": "-", "user": "-"}}],
+        "clusters": [{"name": "-", "cluster": {"server": ""}}],
+        "users": [{"name": "-", "user": {"auth-provider": provider}}],
+    }
     configuration = Configuration()
     load_kube_config_from_dict(config, "-", configuration, persist_config=False)
     for header in configuration.api_key.values():  # its key depends on the client's version
@@ -98,11 +102,14 @@ def _set_proxy(configuration: Configuration, url: str | None) -> None:
     configuration.no_proxy = None
     if not url or url.startswith("socks"):
         return
-    proxy = urlsplit(url if "://" in url else f"http://{url}")
+    if "://" not in url:
+        url = f"http://{url}"
+    proxy = urlsplit(url)
     login, _, address = proxy.netloc.rpartition("@")
     configuration.proxy = f"{proxy.scheme}://{address}"
     if login:
-        pair = unquote_to_bytes(login if ":" in login else f"{login}:")
+        user, _, password = login.partition(":")
+        pair = unquote_to_bytes(f"{user}:{password}")
         configuration.proxy_headers = {"Proxy-Authorization": f"Basic {base64.b64encode(pair).decode()}"}
 
 
@@ -128,6 +135,7 @@ class KubernetesConnection:
         with self.errors():
             _set_proxy(configuration, _proxy(cluster))
             self._pools = pools = _pool_manager(configuration)
+        # The client's configuration takes only certificate files, so pass our TLS context straight to urllib3.
         pools.connection_pool_kw.update(ssl_context=cluster.tls, ca_certs=None)
         # urllib3's default queue has a lock, which Ctrl-C or a fork can leave locked.
         queue = staticmethod(lambda _size: SimpleQueue[Any]())
@@ -147,9 +155,12 @@ class KubernetesConnection:
         content_type = "application/json-patch+json" if method == "PATCH" else "application/json"
         headers = HTTPHeaderDict({"Accept": "application/json", "Content-Type": content_type, "User-Agent": "politics"})
         headers.extend(self.cluster.headers)
+        url = self.cluster.server + path
+        if query:
+            url += f"?{urlencode(query)}"
         response: HTTPResponse = self._pools.urlopen(
             method,
-            self.cluster.server + path + (f"?{urlencode(query)}" if query else ""),
+            url,
             body=None if body is None else json.dumps(body).encode(),
             headers=headers,
             timeout=self._timeout,

@@ -67,7 +67,9 @@ def load_context(files: Sequence[str], name: str = "") -> Context:
     found = {path: _read(path) for path in files if os.path.exists(path)}
     if not found:
         raise BadKubeconfig(f"{' and '.join(files) or 'the file'} not found")
-    name = name or next(filter(None, (config.get("current-context") for config in found.values())), "")
+    if not name:
+        current_contexts = (config.get("current-context") for config in found.values())
+        name = next(filter(None, current_contexts), "")
     if not name:
         raise BadKubeconfig("it has no current-context")
     context = _entry(found, "context", name)
@@ -86,7 +88,8 @@ def _read(path: str) -> Json:
         config = yaml.safe_load(Path(path).read_bytes()) or {}
     except (yaml.YAMLError, ValueError) as exc:  # the parser's message quotes the line, which may hold a token
         mark = getattr(exc, "problem_mark", None)
-        raise BadKubeconfig(f"{path} is not valid YAML" + (f" (line {mark.line + 1})" if mark else "")) from None
+        where = f" (line {mark.line + 1})" if mark else ""
+        raise BadKubeconfig(f"{path} is not valid YAML{where}") from None
     if not isinstance(config, dict):
         raise BadKubeconfig(f"{path} is not a kubeconfig")
     return config
@@ -95,11 +98,14 @@ def _read(path: str) -> Json:
 def _entry(configs: dict[str, Json], kind: str, name: str, *, required: bool = True) -> Json:
     """Return the first definition of a context, cluster or user, without its empty fields."""
     for path, config in configs.items():
-        matches = [item.get(kind) or {} for item in config.get(f"{kind}s") or () if item.get("name") == name]
+        definitions = config.get(f"{kind}s") or ()
+        matches = [item for item in definitions if item.get("name") == name]
         if len(matches) > 1:
             raise BadKubeconfig(f"{path} defines the {kind} {name!r} twice")
         if matches:
-            return _with_absolute_paths({key: value for key, value in matches[0].items() if value}, Path(path).parent)
+            fields = matches[0].get(kind) or {}
+            entry = {key: value for key, value in fields.items() if value}
+            return _with_absolute_paths(entry, Path(path).parent)
     if required:
         raise BadKubeconfig(f"the {kind} {name!r} is not defined in {' or '.join(configs)}")
     return {}
@@ -108,6 +114,7 @@ def _entry(configs: dict[str, Json], kind: str, name: str, *, required: bool = T
 def _with_absolute_paths(entry: Json, directory: Path) -> Json:
     """Resolve paths against the directory of the file that has the entry. A bare command is left to `$PATH`."""
     entry = entry | {key: str(directory / entry[key]) for key in _PATH_FIELDS if key in entry}
-    if os.path.dirname(command := entry.get("exec", {}).get("command") or ""):
+    command = entry.get("exec", {}).get("command") or ""
+    if os.path.dirname(command):
         entry["exec"] = entry["exec"] | {"command": str(directory / command)}
     return entry

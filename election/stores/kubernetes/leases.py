@@ -93,16 +93,21 @@ def swap_patch(name: str, data: bytes, expected: LeaseVersion, write_id: str) ->
     """
     tests = {"/metadata/uid": expected.uid, "/metadata/resourceVersion": expected.resource_version}
     if expected.write_id is not None:
-        tests[f"/metadata/annotations/{WRITE_ANNOTATION.replace('/', '~1')}"] = expected.write_id
+        annotation = WRITE_ANNOTATION.replace("/", "~1")  # a JSON pointer's escape for a slash
+        tests[f"/metadata/annotations/{annotation}"] = expected.write_id
     spec = _spec(data, expected.lease)
     writes = {"/spec": spec}
     for key, ours in _metadata(name, data, spec, write_id).items():
         writes[f"/metadata/{key}"] = expected.lease["metadata"].get(key, {}) | ours  # preserve unrelated keys
-    return [
-        {"op": operation, "path": path, "value": value}
-        for operation, values in (("test", tests), ("add", writes))
-        for path, value in values.items()
-    ]
+    patch = [{"op": "test", "path": path, "value": value} for path, value in tests.items()]
+    return patch + [{"op": "add", "path": path, "value": value} for path, value in writes.items()]
+
+
+def _kind(name: str) -> str:
+    """Return a cell's value for `KIND_LABEL`."""
+    if is_lease_key(name):
+        return "lease"
+    return "silent" if name.startswith("\t") else "data"
 
 
 def _metadata(name: str, data: bytes, spec: Json, write_id: str) -> dict[str, Json]:
@@ -110,7 +115,7 @@ def _metadata(name: str, data: bytes, spec: Json, write_id: str) -> dict[str, Js
     if not (data.isascii() and text.isprintable()) or text.startswith(BINARY_PREFIX):
         text = BINARY_PREFIX + base64.b64encode(data).decode()
     return {
-        "labels": {KIND_LABEL: "lease" if is_lease_key(name) else "silent" if name.startswith("\t") else "data"},
+        "labels": {KIND_LABEL: _kind(name)},
         "annotations": {
             NAME_ANNOTATION: name,
             DATA_ANNOTATION: text,
@@ -128,7 +133,9 @@ def _data(lease: Json) -> bytes:
     if text.startswith(BINARY_PREFIX):
         with contextlib.suppress(ValueError):  # edited by hand; the caller rejects it as unreadable
             data = base64.b64decode(text.removeprefix(BINARY_PREFIX))
-    return data if annotations.get(SPEC_ANNOTATION) == _fingerprint(spec) else _foreign_record(spec, _record(data))
+    if annotations.get(SPEC_ANNOTATION) == _fingerprint(spec):
+        return data
+    return _foreign_record(spec, _record(data))
 
 
 def _foreign_record(spec: Json, ours: Record | None) -> bytes:
@@ -138,11 +145,12 @@ def _foreign_record(spec: Json, ours: Record | None) -> bytes:
     """
     holder = spec.get("holderIdentity") or ""
     renewed = datetime.fromisoformat(spec["renewTime"]) if spec.get("renewTime") else _EPOCH
+    our_ttl_ms = ours.ttl_ms if ours else 0
     record = Record(
         fence=ours.fence if ours else 0,
         holder=hashlib.sha256(holder.encode()).hexdigest()[:32],
         seq=int(_fingerprint(spec)[:13], 16),  # changes with each renewal, which is all that candidates need
-        ttl_ms=max(1000 * spec.get("leaseDurationSeconds", 1), ours.ttl_ms if ours else 0),
+        ttl_ms=max(1000 * spec.get("leaseDurationSeconds", 1), our_ttl_ms),
         state=State.HELD if holder else State.VACANT,
         forgotten=not holder,
         host=holder[:MAX_HOST_LENGTH],
@@ -164,19 +172,28 @@ def _spec(data: bytes, replaced: Json | None) -> Json:
     old = _record(_data(replaced)) if replaced else None
     if old and (old.key, old.state) == (record.key, record.state):
         return old_spec  # an operator command, which must not look like a renewal
-    held = record.state is State.HELD
-    elected = held and not (old and (old.holder, old.fence) == (record.holder, record.fence))
-    holder = f"{record.host}_{record.pid}_{record.holder[:8]}"
     written = _EPOCH + timedelta(milliseconds=min(record.at_ms, _MAX_TIME_MS))
     timestamp = written.strftime("%Y-%m-%dT%H:%M:%S.%fZ")  # the API requires six fractional digits
+    acquired_at = old_spec.get("acquireTime", timestamp)
+    transitions = old_spec.get("leaseTransitions", 0)
+    is_same_term = old is not None and (old.holder, old.fence) == (record.holder, record.fence)
+    if record.state is State.HELD and not is_same_term:
+        acquired_at = timestamp
+        transitions += 1
     return {
-        "holderIdentity": holder if held else VACANT_HOLDER if record.state is State.VACANT else "",
+        "holderIdentity": _holder_identity(record),
         # client-go compares renewal times in whole seconds, so it can miss the last second of renewals.
         "leaseDurationSeconds": math.ceil(record.ttl) + 1,
-        "acquireTime": timestamp if elected else old_spec.get("acquireTime", timestamp),
+        "acquireTime": acquired_at,
         "renewTime": timestamp,
-        "leaseTransitions": old_spec.get("leaseTransitions", 0) + elected,
+        "leaseTransitions": transitions,
     }
+
+
+def _holder_identity(record: Record) -> str:
+    if record.state is State.HELD:
+        return f"{record.host}_{record.pid}_{record.holder[:8]}"
+    return VACANT_HOLDER if record.state is State.VACANT else ""
 
 
 def _fingerprint(spec: Json) -> str:

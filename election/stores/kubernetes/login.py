@@ -48,12 +48,14 @@ class _Attempt:
     """One login, which all threads share. Times are `uptime`."""
 
     patient_until: float = 0.0
+    """Requests wait for the login until then, even if that exceeds their timeout."""
     done: threading.Event = field(default_factory=threading.Event)
     access: ClusterAccess | None = None
     error: StoreUnavailable | None = None
     credential: Credential = field(default_factory=Credential)
     reuse_until: float = 0.0
     rejected: bool = False
+    """Whether the API server has rejected this credential, in this attempt or in the one that it repeats."""
 
 
 @dataclass(slots=True)
@@ -86,17 +88,19 @@ class Login:
         last = attempt = state.attempt
         if attempt is None or (attempt.done.is_set() and uptime() >= attempt.reuse_until):
             fresh = self._prepare(last)
-            with state.lock:
+            with state.lock:  # if several threads get here, the first one's attempt is started and the others share it
                 if state.attempt is last:
                     state.attempt = fresh
                 attempt = state.attempt or fresh
             if attempt is fresh:
                 self._start(attempt, last or _Attempt())
         seconds = max(self._settings.timeout, attempt.patient_until - uptime())
-        if not attempt.done.wait(None if seconds == math.inf else seconds):
+        timeout = None if seconds == math.inf else seconds
+        if not attempt.done.wait(timeout):
             raise StoreUnavailable("The Kubernetes credential plugin is still running. Check that kubectl can log in")
         if attempt.access is None:
-            raise StoreUnavailable(str(attempt.error), permanent=bool(attempt.error and attempt.error.permanent))
+            permanent = attempt.error is not None and attempt.error.permanent
+            raise StoreUnavailable(str(attempt.error), permanent=permanent)
         return attempt.access
 
     def reject(self, access: ClusterAccess) -> None:
@@ -116,23 +120,28 @@ class Login:
         user = self._load_context().user
         if last:
             return _Attempt()
-        prompts = "exec" in user and is_interactive(user["exec"])
-        return _Attempt(math.inf if prompts else uptime() + self._settings.timeout + FIRST_LOGIN_SECONDS)
+        if "exec" in user and is_interactive(user["exec"]):  # the plugin may prompt the user
+            return _Attempt(patient_until=math.inf)
+        return _Attempt(patient_until=uptime() + self._settings.timeout + FIRST_LOGIN_SECONDS)
 
     def _load_context(self) -> Context:
+        """Read the configuration. A reload keeps the context's name and the namespace of the first load."""
         with self._configuration_errors():
             if self._settings.in_pod:
                 context = pod_context(connection.SERVICE_ACCOUNT_DIRECTORY)
             else:
-                context = load_context(self._files, self._context.name if self._context else self._settings.context)
-        self._context = replace(context, namespace=self._settings.namespace or (self._context or context).namespace)
+                name = self._context.name if self._context else self._settings.context
+                context = load_context(self._files, name)
+        first = self._context or context
+        self._context = replace(context, namespace=self._settings.namespace or first.namespace)
         return self._context
 
     def _start(self, attempt: _Attempt, last: _Attempt) -> None:
         context = self._context
         assert context
         attempt.credential = last.credential
-        if not context.user.keys() & {"exec", "auth-provider"}:
+        has_plugin = "exec" in context.user or "auth-provider" in context.user
+        if not has_plugin:
             self._log_in(attempt, context, None)
             return
         try:
@@ -144,7 +153,10 @@ class Login:
             raise
 
     def _log_in(self, attempt: _Attempt, context: Context, last_run: _Attempt | None) -> None:
-        """Complete `attempt`. `last_run` is the plugin's previous run, or None if there is no plugin to spare."""
+        """Complete `attempt`. `last_run` is the previous attempt, or None if the user has no plugin.
+
+        Running a plugin is costly, so only its failures and rejected credentials are reused for `RETRY_SECONDS`.
+        """
         attempt.error = StoreUnavailable("Loading the Kubernetes credentials was interrupted")
         try:
             with self._configuration_errors():
@@ -158,9 +170,13 @@ class Login:
             attempt.rejected = bool(last_run and last_run.rejected and last_run.credential == credential)
             attempt.credential = credential
             lifetime = math.inf if credential.expires_at is None else credential.expires_at - time.time()
-            attempt.reuse_until = uptime() + (lifetime if lifetime > 0 else EXPIRED_CREDENTIAL_SECONDS)
+            if lifetime <= 0:
+                lifetime = EXPIRED_CREDENTIAL_SECONDS
+            attempt.reuse_until = uptime() + lifetime
         except StoreUnavailable as exc:
-            attempt.error, attempt.reuse_until = exc, uptime() + (RETRY_SECONDS if last_run else 0)
+            attempt.error = exc
+            pause = RETRY_SECONDS if last_run else 0
+            attempt.reuse_until = uptime() + pause
         finally:
             attempt.done.set()
 
@@ -171,11 +187,12 @@ class Login:
         except (OSError, ValueError, LookupError, TypeError, AttributeError) as exc:
             # Other messages can quote a field's value.
             reason = exc if isinstance(exc, BadKubeconfig | OSError) else "a field is missing or has the wrong type"
-            source, advice = (
-                ("the pod's service account", "Set automountServiceAccountToken: true")
-                if self._settings.in_pod
-                else ("the kubeconfig", "Outside a pod, use kubernetes://NAMESPACE?kubeconfig=PATH&context=NAME")
-            )
+            if self._settings.in_pod:
+                source = "the pod's service account"
+                advice = "Set automountServiceAccountToken: true"
+            else:
+                source = "the kubeconfig"
+                advice = "Outside a pod, use kubernetes://NAMESPACE?kubeconfig=PATH&context=NAME"
             raise StoreUnavailable(f"Cannot load {source}: {reason}. {advice}", permanent=True) from None
 
 
@@ -198,7 +215,8 @@ def _credential(context: Context, ca: bytes, last_token: str) -> Credential:
         except Exception as exc:  # noqa: BLE001 - the client and its OAuth libraries raise many classes
             reason = without_secrets(str(exc), [last_token])
             raise StoreUnavailable(f"The kubeconfig's auth-provider failed: {reason}") from None
-    if "exec" in user and not (certificate or user.keys() & {"token", "username"}):
+    has_own_credential = bool(certificate) or "token" in user or "username" in user
+    if "exec" in user and not has_own_credential:
         return run_plugin(user["exec"], context.cluster, ca, last_token)
     return Credential(user.get("token", "").strip(), certificate, key)
 
@@ -240,9 +258,10 @@ def _headers(user: Json, token: str) -> list[tuple[str, str]]:
     elif "username" in user:
         pair = f"{user['username']}:{user.get('password', '')}"
         headers.append(("Authorization", f"Basic {base64.b64encode(pair.encode()).decode()}"))
-    headers += [
-        (name, user[key]) for key, name in (("as", "Impersonate-User"), ("as-uid", "Impersonate-Uid")) if key in user
-    ]
+    if "as" in user:
+        headers.append(("Impersonate-User", user["as"]))
+    if "as-uid" in user:
+        headers.append(("Impersonate-Uid", user["as-uid"]))
     headers += [("Impersonate-Group", group) for group in user.get("as-groups", ())]
     for key, values in user.get("as-user-extra", {}).items():
         headers += [(f"Impersonate-Extra-{quote(key, safe='')}", value) for value in values]
@@ -258,10 +277,12 @@ def _tls_context(cluster: Json, ca: bytes, credential: Credential) -> ssl.SSLCon
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a cluster's CA is often an intermediate, without its root
     if cluster.get("insecure-skip-tls-verify"):
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     if credential.certificate:
         with tempfile.TemporaryDirectory() as directory, no_fork:  # `ssl` loads a key only from a file
-            (chain := Path(directory, "client.pem")).write_bytes(credential.certificate + b"\n" + credential.key)
+            chain = Path(directory, "client.pem")
+            chain.write_bytes(credential.certificate + b"\n" + credential.key)
             try:
                 context.load_cert_chain(chain, password="")
             except ssl.SSLError:

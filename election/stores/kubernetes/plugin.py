@@ -96,13 +96,15 @@ def _exec_info(plugin: Json, cluster: Json, ca: bytes, interactive: bool) -> str
 
 def _run(command: list[str], env: dict[str, str], interactive: bool) -> subprocess.CompletedProcess[str] | None:
     """Run a command, and return None if it takes too long. It is also killed if this process exits."""
-    stdin, stderr = (None, None) if interactive else (subprocess.DEVNULL, subprocess.PIPE)
+    stdin = None if interactive else subprocess.DEVNULL
+    stderr = None if interactive else subprocess.PIPE
+    timeout = None if interactive else KILL_AFTER_SECONDS
     with subprocess.Popen(
         command, env=env, stdin=stdin, stdout=subprocess.PIPE, stderr=stderr, encoding="utf-8", errors="replace"
     ) as process:
         atexit.register(process.kill)
         try:
-            output, errors = process.communicate(timeout=None if interactive else KILL_AFTER_SECONDS)
+            output, errors = process.communicate(timeout=timeout)
         except subprocess.TimeoutExpired:
             process.kill()
             return None
@@ -115,7 +117,9 @@ def _parse(output: str, version: str) -> Credential:
     message = json.loads(output)
     status = message["status"]
     token, certificate, key = (status.get(name) or "" for name in ("token", "clientCertificateData", "clientKeyData"))
-    if message["apiVersion"] != version or not (token.strip() or certificate) or bool(certificate) != bool(key):
+    is_empty = not (token.strip() or certificate)
+    has_half_a_pair = bool(certificate) != bool(key)
+    if message["apiVersion"] != version or is_empty or has_half_a_pair:
         raise ValueError
     expiry = status.get("expirationTimestamp")
     expires_at = datetime.fromisoformat(expiry).timestamp() if expiry else None
@@ -127,5 +131,11 @@ def without_secrets(text: str, secrets: Iterable[str]) -> str:
     for secret in sorted(filter(None, secrets), key=len, reverse=True):
         text = text.replace(secret, "***")
     text = _LABELLED_SECRET.sub(r"\1***", " ".join(text.split()))
-    text = _LONG_WORD.sub(lambda word: "***" if re.search(r"\d", word[0]) else word[0], text)
+    text = _LONG_WORD.sub(_mask_if_token, text)
     return text[-MAX_MESSAGE_LENGTH:]
+
+
+def _mask_if_token(long_word: re.Match[str]) -> str:
+    """Return a long word's replacement. One that contains a digit may be a token."""
+    word = long_word[0]
+    return "***" if re.search(r"\d", word) else word

@@ -66,7 +66,11 @@ class KubernetesRegister(FullRegister):
 
     def identity(self) -> str:
         """Return the `uid` of a Lease that exists only for this purpose."""
-        version = self.version(IDENTITY_CELL) or self.swap(IDENTITY_CELL, b"", None) or self.version(IDENTITY_CELL)
+        version = self.version(IDENTITY_CELL)
+        if version is None:
+            version = self.swap(IDENTITY_CELL, b"", None)
+        if version is None:  # another client has just created it
+            version = self.version(IDENTITY_CELL)
         if version is None:
             raise StoreUnavailable("Kubernetes: the Lease with this store's identity was just deleted")
         return store_identity("kubernetes", version.uid.replace("-", "").encode())
@@ -98,7 +102,7 @@ class KubernetesRegister(FullRegister):
         """Return the cells whose Leases match a label selector. All pages come from one snapshot."""
 
         def parse(page: Json) -> tuple[dict[str, Cell], str]:
-            # A copy of one of our Leases has the original's name in its annotations.
+            # Skip copies of our Leases, which have the original's name in their annotations.
             leases = (lease for lease in page["items"] if object_name(cell_name(lease)) == lease["metadata"]["name"])
             return {cell_name(lease): to_cell(lease) for lease in leases}, page["metadata"].get("continue", "")
 
@@ -125,7 +129,8 @@ class KubernetesRegister(FullRegister):
         deleted = 0
         for name, version in cells:
             options = {"preconditions": {"uid": version.uid, "resourceVersion": version.resource_version}}
-            deleted += bool(self._session.get().request("DELETE", object_name(name), body=options, parse=bool))
+            if self._session.get().request("DELETE", object_name(name), body=options, parse=bool):
+                deleted += 1
         return deleted
 
     def generation(self, version: LeaseVersion) -> str:
@@ -157,9 +162,10 @@ class KubernetesRegister(FullRegister):
         try:
             # A Role can limit `patch` to certain names, but not `create`.
             may_patch = allowed("patch") or all(allowed("patch", object_name(name)) for name in names)
-            missing = [verb for verb, granted in (("create", allowed("create")), ("patch", may_patch)) if not granted]
+            granted = {"create": allowed("create"), "patch": may_patch}
         except RequestRefused:
             return ""
+        missing = [verb for verb in granted if not granted[verb]]
         if not missing:
             return ""
         return (
@@ -185,7 +191,8 @@ class KubernetesRegister(FullRegister):
     def close(self) -> None:
         """Close the connections of this process."""
         self._hints.close()
-        if session := self._session.peek():
+        session = self._session.peek()
+        if session:
             session.close()
 
 

@@ -23,6 +23,9 @@ DENIAL_GRACE_SECONDS = 10.0
 THROTTLE_SECONDS = 1.0
 """How long no request is sent after a 429. `Retry-After` can be longer, but leases are expiring meanwhile."""
 
+_PERMANENT_STATUSES = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.UNPROCESSABLE_ENTITY)
+_MAX_PLAIN_TEXT_LENGTH = 200
+
 
 class RequestRefused(StoreUnavailable):
     """The API server does not offer a resource to this user (403 or 404)."""
@@ -69,16 +72,20 @@ class KubernetesSession:
             idle = self._last_use.must_reconnect(lambda: False)  # urllib3 detects a closed connection itself
             if idle or (self._connection and self._connection.cluster is not cluster):
                 self._disconnect()
-            connection = self._connection = self._connection or KubernetesConnection(cluster, self._timeout)
+            if self._connection is None:
+                self._connection = KubernetesConnection(cluster, self._timeout)
+            connection = self._connection
             try:
                 with connection.errors():
                     response = connection.send(method, path, body=body, query=query)
-                    status, message = response.status, parse_body(response.data, cluster)
+                    status = response.status
+                    message = parse_body(response.data, cluster)
                     if status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
                         self._denied_since = None
                     if status in (HTTPStatus.OK, HTTPStatus.CREATED):
                         return parse(message)
-                    if _is_mismatch(status, message) and (path or method == "POST"):
+                    is_listing = not path and method != "POST"
+                    if _is_mismatch(status, message) and not is_listing:
                         return None
             except BaseException as exc:
                 # Includes Ctrl-C: a response still in flight must not be mistaken for the next one.
@@ -97,7 +104,7 @@ class KubernetesSession:
         if status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
             if from_api_server and message.get("details", {}).get("kind") == "namespaces":
                 text += f". Run: kubectl create namespace {cluster.namespace}"
-            return error(text, permanent=from_api_server and status in (400, 404, 422))
+            return error(text, permanent=from_api_server and status in _PERMANENT_STATUSES)
         if status == HTTPStatus.UNAUTHORIZED:
             text += ". The token or client certificate is invalid or has expired"
         else:
@@ -127,9 +134,13 @@ class KubernetesSession:
 def parse_body(body: bytes, cluster: ClusterAccess) -> Json:
     """Parse a response. Proxies and the API server's rate limiter respond in plain text."""
     with contextlib.suppress(ValueError):
-        if isinstance(message := json.loads(body), dict):
-            return message | {"message": cluster.redact(str(message["message"]))} if "message" in message else message
-    return {"message": " ".join(cluster.redact(body.decode(errors="replace"))[:200].split())}
+        parsed = json.loads(body)
+        if isinstance(parsed, dict):
+            if "message" in parsed:
+                parsed["message"] = cluster.redact(str(parsed["message"]))
+            return parsed
+    text = cluster.redact(body.decode(errors="replace"))
+    return {"message": " ".join(text[:_MAX_PLAIN_TEXT_LENGTH].split())}
 
 
 def _is_status(message: Json) -> bool:

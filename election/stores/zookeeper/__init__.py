@@ -17,6 +17,6 @@ def connect(parts: SplitResult, options: dict[str, str]) -> ZooKeeperRegister:
         ValueError: An address or option is invalid.
     """
     settings = parse_settings(parts, options, DEFAULT_PORT)
-    if not {"", ".", ".."}.isdisjoint(settings.prefix.split("/")):
+    if any(segment in ("", ".", "..") for segment in settings.prefix.split("/")):
         raise ValueError(f"/{settings.prefix} is not a valid znode path")
     return ZooKeeperRegister(settings)

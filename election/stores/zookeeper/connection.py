@@ -54,6 +54,7 @@ class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc
         self.failure = ": it is unresponsive, or its name does not resolve"
         self.untrusted = False
         self.tried = threading.Event()
+        """Set once the attempt to connect has ended, whether or not it succeeded."""
         self._settings = settings
 
     def start(self) -> None:
@@ -62,6 +63,8 @@ class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc
         atexit.unregister(self.stop)
 
     def spawn(self, func: Callable[..., object], *args: Any, **named: Any) -> threading.Thread:
+        """Start one of kazoo's threads. If connecting fails, the only sign is that its connection thread exits."""
+
         def run() -> None:
             try:
                 func(*args, **named)
@@ -78,7 +81,8 @@ class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc
             self.sock = self._wrap_tls(socket.create_connection(address, self._settings.timeout), hostname)
         except OSError as exc:
             closed = isinstance(exc, BrokenPipeError | ConnectionResetError)  # before `connect` has returned
-            self.failure, self.untrusted = CLOSED_HINT if closed else f": {exc}", is_untrusted(exc)
+            self.failure = CLOSED_HINT if closed else f": {exc}"
+            self.untrusted = is_untrusted(exc)
             raise
         return self.sock
 
@@ -136,7 +140,10 @@ class ZooKeeperConnection:
             yield
         except (KazooException, KazooTimeoutError, OSError, LookupError, ValueError, TypeError, AttributeError) as exc:
             permanent = isinstance(exc, NoAuthError | AuthFailedError)
-            message, class_name = str(exc) or (DENIED_HINT if permanent else ""), type(exc).__name__
+            message = str(exc)
+            if permanent and not message:
+                message = DENIED_HINT
+            class_name = type(exc).__name__
             text = f"{message} ({class_name})" if message else class_name
             raise StoreUnavailable(f"ZooKeeper at {self.address}: {text}", permanent=permanent) from exc
 

@@ -23,6 +23,10 @@ from election.stores.ensemble import EnsembleRegister, EnsembleSettings
 from election.stores.zookeeper.connection import ZooKeeperConnection, is_missing, succeeded
 
 RANDOM_ID = re.compile(r"[0-9a-f]{32}")
+_WRITE_ID_BYTES = 32
+"""A node's data starts with the random ID of its last write, followed by the cell's data."""
+_ANY_VERSION = -1
+"""Makes a transaction's `check` test only that the node exists."""
 
 T = TypeVar("T")
 
@@ -50,10 +54,11 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
     def __init__(self, settings: EnsembleSettings) -> None:
         self._root = f"/{settings.prefix}"
-        self._cells, self._generation_key, self._identity = (
-            f"{self._root}/{item}" for item in ("cells", "generation", "identity")
-        )
+        self._cells = f"{self._root}/cells"
+        self._generation_key = f"{self._root}/generation"
+        self._identity = f"{self._root}/identity"
         self._last_mzxid: dict[str, int] = {}
+        """The ID of the last transaction known to have changed each cell. The most recently used cell is last."""
         super().__init__(settings)
 
     def _new_connection(self, host: str, port: int) -> ZooKeeperConnection:
@@ -62,8 +67,9 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
     def _execute(self, work: Callable[[ZooKeeperConnection], T], *, retry: bool = True) -> T:
         """Return `work(connection)`. With `retry`, retry on the other servers after a failure."""
         holder = self._holder.get()
+        attempts = len(self.endpoints) if retry else 1
         with holder.lock:
-            for remaining in reversed(range(len(self.endpoints) if retry else 1)):
+            for remaining in reversed(range(attempts)):
                 connection = self._connected()
                 try:
                     with connection.errors():
@@ -118,7 +124,8 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             # If an earlier generation reappears, the ensemble was restored.
             self._highest_seen = dict.fromkeys(self._highest_seen, math.inf)
         self._highest_seen.setdefault(name, client.last_zxid)
-        connection.generation, connection.connected_at = name, SystemClock().now()
+        connection.generation = name
+        connection.connected_at = SystemClock().now()
 
     def _was_rolled_back(self, connection: ZooKeeperConnection, generation: str) -> bool:
         """Return whether the servers are behind what this process has seen in this generation.
@@ -158,10 +165,11 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             if node is None:
                 return None
             data, stat = node
-            self._last_mzxid[name] = max(self._last_mzxid.pop(name, 0), stat.mzxid)
-            write = data[:32].decode("latin-1")
+            known_mzxid = self._last_mzxid.pop(name, 0)  # so that the name moves to the end
+            self._last_mzxid[name] = max(known_mzxid, stat.mzxid)
+            write = data[:_WRITE_ID_BYTES].decode("latin-1")
             if RANDOM_ID.fullmatch(write):
-                return Cell(data[32:], ZooKeeperVersion(connection.generation, write))
+                return Cell(data[_WRITE_ID_BYTES:], ZooKeeperVersion(connection.generation, write))
             return Cell(data, ZooKeeperVersion(connection.generation, f"#{stat.version}"))
 
         def work(connection: ZooKeeperConnection) -> list[Cell | None]:
@@ -183,10 +191,10 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                 done = succeeded(results)
                 answers.append(ZooKeeperVersion(connection.generation, write) if done else None)
                 if done and swap.expected:
-                    self._last_mzxid.pop(swap.name, 0)
-                    self._last_mzxid[swap.name] = results[1].mzxid
-                # The first operation of each transaction checks the generation.
-                generation_changed = generation_changed or is_missing(results[0])
+                    self._last_mzxid.pop(swap.name, 0)  # so that the name moves to the end
+                    self._last_mzxid[swap.name] = results[1].mzxid  # the result of `set_data`
+                if is_missing(results[0]):  # the result of checking the generation
+                    generation_changed = True
             if generation_changed:  # another client started a new generation, or the version is from an earlier one
                 self._holder.get().disconnect()
 
@@ -197,10 +205,10 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         data = write.encode() + swap.data
         txn = connection.client.transaction()
         generation, old = swap.expected or ZooKeeperVersion(connection.generation, "")
-        txn.check(f"{self._generation_key}/{generation}", -1)
+        txn.check(f"{self._generation_key}/{generation}", _ANY_VERSION)
         if not old:
             txn.create(path, data)
-        elif old.startswith("#"):
+        elif old.startswith("#"):  # another tool wrote the node
             txn.set_data(path, data, version=int(old[1:]))
         else:
             txn.set_data(path, data)
@@ -218,7 +226,7 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         def send(connection: ZooKeeperConnection, name: str, version: ZooKeeperVersion) -> Any:
             txn = connection.client.transaction()
             path = self._path(name)
-            txn.check(f"{self._generation_key}/{version.generation}", -1)
+            txn.check(f"{self._generation_key}/{version.generation}", _ANY_VERSION)
             txn.delete(f"{path}/{version.write}")
             txn.delete(path)
             return txn.commit_async()
@@ -227,7 +235,8 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             ours = [(name, version) for name, version in cells if not version.write.startswith("#")]
             for name, _ in ours:
                 self._last_mzxid.pop(name, None)  # or the deletion would look like a rollback
-            return sum(map(succeeded, connection.wait([send(connection, *item) for item in ours])))
+            sent = [send(connection, name, version) for name, version in ours]
+            return sum(1 for results in connection.wait(sent) if succeeded(results))
 
         return self._execute(work, retry=False)
 
@@ -266,6 +275,7 @@ class _WatchStream:
         self._path = path
         self._wanted = set[str]()
         self._events: queue.SimpleQueue[tuple[str, bool] | None] = queue.SimpleQueue()
+        """(name, whether its watch has fired) for each cell to look at. None ends the stream."""
         connection.client.add_listener(self._end)
 
     def _end(self, _: object = None) -> None:
@@ -283,19 +293,22 @@ class _WatchStream:
     def __iter__(self) -> Iterator[set[str] | None]:
         yield None
         armed = set[str]()
-        while self._connection.client.connected and (event := self._events.get()) is not None:
+        while self._connection.client.connected:
+            event = self._events.get()
+            if event is None:
+                return
             name, changed = event
             if changed:
                 armed.discard(name)
             if name in self._wanted and name not in armed:
                 armed.add(name)
-                with self._connection.errors():
-                    list(
-                        self._connection.wait(
-                            [self._connection.client.exists_async(self._path(name), self._watcher(name))]
-                        )
-                    )
+                self._set_watch(name)
                 yield {name}
+
+    def _set_watch(self, name: str) -> None:
+        with self._connection.errors():
+            request = self._connection.client.exists_async(self._path(name), self._watcher(name))
+            list(self._connection.wait([request]))
 
     def _watcher(self, name: str) -> Callable[[object], None]:
         return lambda _: self._events.put((name, True))
