@@ -26,7 +26,9 @@ class Sentinels:
 
     def describe_master(self) -> str:
         """Return the master's last known address and its name, for messages."""
-        return f"{format_address(*self._master)} (master {self._name!r})" if self._master else repr(self._name)
+        if self._master:
+            return f"{format_address(*self._master)} (master {self._name!r})"
+        return repr(self._name)
 
     def find_master(self, settings: dict[str, Any]) -> Address:
         """Return the master's address, or the last known one if no Sentinel supplies it.

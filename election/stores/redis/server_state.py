@@ -74,7 +74,8 @@ def parse_state(info: bytes, db: int, replicas: int = 0) -> RedisState:
     if role and role != b"master":
         raise NotMaster(f"its role is {role.decode(errors='replace')}. Connect to the master")
     required = (b"run_id", b"master_replid", b"role")
-    if missing := [name.decode() for name in required if not fields.get(name)]:
+    missing = [name.decode() for name in required if not fields.get(name)]
+    if missing:
         raise UnsuitableRedis(
             f"it does not report {', '.join(missing)}, so a rollback could not be detected. Hosted servers such as "
             "Upstash hide these facts. Use another Redis or Valkey, or a different store"
@@ -82,13 +83,13 @@ def parse_state(info: bytes, db: int, replicas: int = 0) -> RedisState:
     if replicas:
         _check_replicas(info, fields, replicas)
     syncs = sync_counters(info) if replicas else ()
-    counts = b"evicted_keys" in fields and b"# Commandstats" in info and not STATS_RESET.search(info)
-    losses = tuple(LOSS_COUNTERS.findall(info)) if counts else None
+    counts_losses = b"evicted_keys" in fields and b"# Commandstats" in info and not STATS_RESET.search(info)
+    losses = tuple(LOSS_COUNTERS.findall(info)) if counts_losses else None
     return RedisState(_name_generation(fields, db, syncs), fields[b"master_replid"], losses, syncs)
 
 
 def generation_alias(info: bytes, db: int, replicas: int) -> str:
-    """Return the generation as seen by a client that declares replicas if this one does not, and the reverse."""
+    """Return the generation's name for the other kind of client: with `replicas=` if this one lacks it, or without."""
     syncs = () if replicas else sync_counters(info)
     return _name_generation(dict(FIELD.findall(info)), db, syncs)
 
@@ -151,7 +152,8 @@ def check_confirmed(state: RedisState, replicas: int, acks: int, stats: bytes) -
         acks: The response to the `WAIT` that followed the request.
         stats: The response to `INFO stats` after that.
     """
-    if acks < (required := required_acks(replicas)):
+    required = required_acks(replicas)
+    if acks < required:
         raise ConnectionError(
             f"{acks} replicas acknowledged the request, and replicas={replicas} requires {required}. "
             "Unless a failover is in progress, check that the replicas are running and follow the master directly"

@@ -45,7 +45,8 @@ def pop_replicas(parts: SplitResult, options: dict[str, str], *, sentinel: bool)
     """Remove and return the `replicas` option. 0 means that requests are not confirmed. Raises ValueError."""
     if "replicas=" in parts.query.split("&"):  # `options` omits it, and the default may be unsafe
         raise ValueError("replicas= is empty. Check for an unset variable")
-    text = options.pop("replicas", str(SENTINEL_REPLICAS if sentinel else 0))
+    default = SENTINEL_REPLICAS if sentinel else 0
+    text = options.pop("replicas", str(default))
     if not re.fullmatch("[0-9]", text) or (sentinel and text == "0"):
         raise ValueError(f"replicas={text} is invalid. Use the number of replicas that are deployed, from 1 to 9")
     return int(text)
@@ -73,7 +74,8 @@ def _check_address(parts: SplitResult) -> None:
             raise ValueError("expected a socket path, as in redis+unix:///run/redis.sock?db=1")
         check_unix_sockets()
         return
-    if not parts.hostname or "," in parts.netloc.rpartition("@")[2]:
+    _userinfo, _at, hosts = parts.netloc.rpartition("@")
+    if not parts.hostname or "," in hosts:
         raise ValueError("expected one host, as in redis://localhost:6379/0, or redis+sentinel://a,b,c/mymaster")
     try:
         _ = parts.port
