@@ -107,15 +107,15 @@ class JobAdmin:
 
     def held_by(self, process: int) -> Iterator[JobDetails]:
         """Yield the jobs leased by the worker process with this pid."""
-        yield from map(
-            _details, self._database.run(self._details.where(IS_RUNNING, c.holder == self._database.holder(process)))
-        )
+        held = self._details.where(IS_RUNNING, c.holder == self._database.holder(process))
+        yield from map(_details, self._database.run(held))
 
     def renew(self, processes: Collection[int], queues: Collection[str]) -> None:
         """Renew the leases of the jobs that the worker processes with these pids are running."""
         held = c.state == JobState.RUNNING.sql, c.holder.in_(map(self._database.holder, processes))
         find = select(c.id).where(c.queue.in_(queues), c.until.is_not(None), *held)  # matches a partial index
-        if found := [job for (job,) in self._database.run(find)]:
+        found = [job for (job,) in self._database.run(find)]
+        if found:
             which = select(c.id).where(c.id.in_(found), *held).with_for_update(skip_locked=True)
             renewed = update(jobs).values(until=self._database.steady + c.lease)
             self._database.run(Change(which, renewed, listed=True), safe=False)
@@ -130,8 +130,8 @@ class JobAdmin:
     def _retry(self, *which: ColumnElement[bool]) -> int:
         other = jobs.alias("other")
         key = literal_column("other.open_key") if self._database.on_mysql else other.c.key  # the indexed column
-        same = exists().where(other.c.queue == c.queue, key == c.key, other.c.state < JobState.DONE.sql)
-        retryable = ((c.state == JobState.DEAD.sql) & ~same) | (c.state == JobState.LATER.sql)
+        key_is_taken = exists().where(other.c.queue == c.queue, key == c.key, other.c.state < JobState.DONE.sql)
+        retryable = ((c.state == JobState.DEAD.sql) & ~key_is_taken) | (c.state == JobState.LATER.sql)
         changes = {"state": JobState.WAITING.sql, "until": null(), "failures": 0}
         return self._change(_batch_of_ids(*which, retryable), update(jobs).values(changes))
 
@@ -150,9 +150,8 @@ class JobAdmin:
 
     def retry_dead(self, queue: str) -> Iterator[int]:
         """Retry all dead letters in a queue, yielding the size of each batch."""
-        started_at = self._database.run(select(self._database.now))[0][
-            0
-        ]  # jobs that fail again during this call stay dead
+        # Jobs that fail again during this call stay dead.
+        started_at = self._database.run(select(self._database.now))[0][0]
         dead = c.queue == queue, c.state == JobState.DEAD.sql, c.ended_at <= started_at
         while changed := self._retry(*dead, c.key.is_(None)):
             yield changed
@@ -204,15 +203,18 @@ def _in_queue(queue: str | None) -> ColumnElement[bool]:
 
 
 def _stats(queue: str, found: dict[JobState, tuple[int, float]], paused: bool) -> QueueStats:
-    later, waiting, running, done, dead = (found.get(state, (0, 0.0))[0] for state in JobState)
-    oldest = found[JobState.WAITING][1] if waiting else None
+    """`found` has the number of jobs and the age of the oldest, for each state that has jobs."""
+    counts = {state: count for state, (count, _) in found.items()}
+    later, waiting, running, done, dead = (counts.get(state, 0) for state in JobState)
+    _, oldest = found.get(JobState.WAITING, (0, None))
     return QueueStats(queue, later, waiting, running, done, dead, oldest, paused)
 
 
 def _details(row: Any) -> JobDetails:
     found = JobDetails(*row)
     # `keep` may be infinite, which JSON cannot represent.
-    seconds = None if found.seconds and found.seconds > FOREVER_SECONDS / 2 else found.seconds
+    is_forever = found.seconds is not None and found.seconds > FOREVER_SECONDS / 2
+    seconds = None if is_forever else found.seconds
     return found._replace(state=JobState(found.state), seconds=seconds)
 
 

@@ -23,7 +23,9 @@ def put_lines(database: Database, connection: Connection, row: dict[str, Any], l
     if database.on_postgresql:
         returning = insert(jobs).returning(c.id, sort_by_parameter_order=True)
         return [job for batch in _batches(rows) for job in connection.scalars(returning, batch)]
-    return _put_in_mysql(connection, rows) if database.on_mysql else _put_in_sqlite(connection, row, rows)
+    if database.on_mysql:
+        return _put_in_mysql(connection, rows)
+    return _put_in_sqlite(connection, row, rows)
 
 
 def _batches(rows: Iterator[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:

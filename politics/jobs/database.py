@@ -75,7 +75,8 @@ def _open_backend(url: str, create: bool) -> _Backend:
     """Return the backend for a URL, without connecting. Raises `BadStoreURL`."""
     check_length(url, "The database URL", error=BadStoreURL)
     text = trim_url(url) if isinstance(url, str) else ""
-    scheme = own_scheme(text.partition(":")[0].strip().lower()).partition("+")[0]
+    written_scheme = text.partition(":")[0].strip().lower()
+    scheme = own_scheme(written_scheme).partition("+")[0]  # without a driver, as in postgresql+psycopg
     kind = SQL_DIALECTS.get(scheme, scheme)
     try:
         if kind == "postgresql":
@@ -227,17 +228,18 @@ class Database:
         # The transaction also fails early behind a pooler in statement mode.
         with self._transaction_on_server(connection, writes=False):
             inspector = inspect(connection)
-            known = self._check_schema_version(connection) if inspector.has_table(schema_versions.name) else None
-            must_create = self._create and not (known and all(map(inspector.has_table, metadata.tables)))
-        if not (known or self._create):
+            version = self._check_schema_version(connection) if inspector.has_table(schema_versions.name) else None
+            must_create = False
+            if self._create:
+                must_create = not version or not all(map(inspector.has_table, metadata.tables))
+        if not version and not self._create:
             raise StoreUnusable(f"{self.url}: the database has no job tables. Check the URL, or enqueue a job first")
         if must_create:
             with self._transaction(connection):
                 self._connections.create_tables(connection)
                 if self._check_schema_version(connection) is None:
-                    connection.execute(
-                        self.upsert(self.insert(schema_versions).values(version=SCHEMA_VERSION), version=SCHEMA_VERSION)
-                    )
+                    row = self.insert(schema_versions).values(version=SCHEMA_VERSION)
+                    connection.execute(self.upsert(row, version=SCHEMA_VERSION))
 
     def _check_schema_version(self, connection: Connection) -> int | None:
         """Return the schema version, or None if it is unset. Raise `StoreUnusable` if it is newer than ours."""
@@ -256,17 +258,16 @@ class Database:
         if isinstance(self._connections, SQLiteFile):
             check_file(user_connection, self._connections.path)
         else:
-            check_server(user_connection, "sqlite", *(["postgresql"] if self.on_mysql else ["mysql", "mariadb"]))
+            other_servers = ["postgresql"] if self.on_mysql else ["mysql", "mariadb"]
+            check_server(user_connection, "sqlite", *other_servers)
         if not self._is_prepared():
             if self.on_server:
-                with self._connected():
+                with self._connected():  # creates the tables
                     pass
+            elif isinstance(user_connection, Connection):
+                _create_sqlite_tables(user_connection.exec_driver_sql)
             else:
-                _create_sqlite_tables(
-                    user_connection.exec_driver_sql
-                    if isinstance(user_connection, Connection)
-                    else user_connection.connection.execute
-                )
+                _create_sqlite_tables(user_connection.connection.execute)
         return user_connection
 
     def check_same_schema(self, on: UserConnection) -> None:
@@ -436,8 +437,9 @@ class Database:
 def _create_sqlite_tables(execute: Callable[[str], Any]) -> None:
     """Create missing SQLite tables inside the user's transaction, which may have locked out our own connection."""
     if not execute("SELECT 1 FROM sqlite_master WHERE name = 'politics_jobs'").fetchone():
-        known = sqlite.dialect()
-        engine = create_mock_engine("sqlite://", lambda ddl, *_, **__: execute(str(ddl.compile(dialect=known))))
+        dialect = sqlite.dialect()
+        # A mock engine has no connection. It passes each statement to the callback.
+        engine = create_mock_engine("sqlite://", lambda ddl, *_, **__: execute(str(ddl.compile(dialect=dialect))))
         metadata.create_all(engine, checkfirst=False)
 
 

@@ -71,7 +71,11 @@ ERROR_HINTS: dict[str, tuple[str, bool]] = {
 
 def explain_error(cause: BaseException) -> tuple[str, bool]:
     """Return the message to show for a driver error, and whether the error is permanent."""
-    message = str(cause.args[-1] if cause.args else cause).strip() or type(cause).__name__
+    detail = cause.args[-1] if cause.args else cause  # an error number may come first
+    message = str(detail).strip() or type(cause).__name__
+    first_line = message.splitlines()[0]
     searchable = f"{getattr(cause, 'sqlstate', '')} {cause}"
-    text, permanent = next((known for part, known in ERROR_HINTS.items() if part in searchable), ("", False))
-    return text or message.splitlines()[0], permanent
+    for fragment, (hint, permanent) in ERROR_HINTS.items():
+        if fragment in searchable:
+            return hint or first_line, permanent
+    return first_line, False

@@ -22,7 +22,8 @@ class FairSemaphore:
             if self._free:
                 self._free -= 1
                 return True
-            self._waiting.append(turn := threading.Event())
+            turn = threading.Event()
+            self._waiting.append(turn)
         try:
             turn.wait(timeout)
         except BaseException:  # such as Ctrl-C
@@ -34,9 +35,10 @@ class FairSemaphore:
     def _withdraw(self, turn: threading.Event) -> bool:
         """Leave the queue. Return False if a permit has already been granted."""
         with self._lock:
-            if waits := turn in self._waiting:
-                self._waiting.remove(turn)
-            return waits
+            if turn not in self._waiting:
+                return False
+            self._waiting.remove(turn)
+            return True
 
     def release(self) -> None:
         """Release a permit to the thread that has waited longest."""

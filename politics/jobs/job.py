@@ -62,8 +62,11 @@ class Job:
         self._renewer = renewer
         self._job_lease = lease
         self._on_dead = on_dead
-        self.id, self.attempt, self.key = lease.job.id, lease.job.attempt, lease.job.key
-        """The job's id, its attempt number (starting at 1, usable as a fencing token) and its deduplication key."""
+        self.id = lease.job.id
+        self.attempt = lease.job.attempt
+        """The attempt number, starting at 1. It is usable as a fencing token."""
+        self.key = lease.job.key
+        """The deduplication key."""
         self.data = loads(lease.job.data)
         """The data passed to `Queue.put`."""
         self.backoff, self.keep = backoff, keep
@@ -71,12 +74,11 @@ class Job:
         self._result: str | None = None
         self._result_error: str | None = None
         self._settled = False
-        self._on = None
+        self._on: UserConnection | None = None
+        """The user's connection, if `complete` has joined its transaction."""
         self._forked = fork_detector()
         self._outer_job: Job | None = None
         renewer.add(lease)
-
-    _on: UserConnection | None
 
     def __repr__(self) -> str:
         return f"<job {self.id} of {self._table.queue!r}, attempt {self.attempt}>"
@@ -207,7 +209,9 @@ class Job:
     ) -> bool:
         running_job.set(self._outer_job)  # unlike `reset`, this also works if another thread entered the block
         handled = isinstance(error, Exception)
-        if self._forked() or (self._settled and error is None):  # a forked child must not settle its parent's job
+        if self._forked():  # a child must not settle its parent's job
+            return False
+        if self._settled and error is None:
             return False
         if self._settled and self._on is None:
             log.warning(
@@ -233,7 +237,8 @@ class Job:
         text = sanitize_error("".join(traceback.format_exception(error)))
         failures = self._job_lease.job.failures + 1
         pause = backoff(failures, random.random(), first=self.backoff, longest=3600.0)
-        state = self._table.fail(self.id, self.attempt, text, None if isinstance(error, BadJob) else pause)
+        retry_in = None if isinstance(error, BadJob) else pause
+        state = self._table.fail(self.id, self.attempt, text, retry_in)
         if state is None:
             raise self._lost()
         outcome = f"will be retried in {pause:.3g} s"

@@ -80,6 +80,11 @@ SESSION_SETTINGS = (
     f"SET SESSION innodb_lock_wait_timeout = {LOCK_TIMEOUT_SECONDS:.0f}, "
     f"lock_wait_timeout = {LOCK_TIMEOUT_SECONDS:.0f}",
 )
+_CONFLICT_CODES = (
+    1020,  # ER_CHECKREAD
+    1213,  # ER_LOCK_DEADLOCK
+    3101,  # ER_TRANSACTION_ROLLBACK_DURING_COMMIT
+)
 
 
 class _Demoted(OSError):
@@ -114,18 +119,15 @@ class MySQLServer(DatabaseServer):
     def _log_in(self, seconds: float, login: ProvidedLogin | None) -> Any:
         """Connect to the first reachable server. If several are listed, skip the read-only ones."""
         dbapi: Any = self._engine.dialect.loaded_dbapi
-        longest, settings = (
-            max(LOCK_TIMEOUT_SECONDS, self._connect_timeout) + 2,
-            replace(self._settings, timeout=seconds),
-        )
+        longest = max(LOCK_TIMEOUT_SECONDS, self._connect_timeout) + 2  # so that the server's lock timeout comes first
+        settings = replace(self._settings, timeout=seconds)
         options = {"charset": "utf8mb4", "autocommit": True, "read_timeout": longest, "write_timeout": longest}
-        options["client_flag"] = dbapi.constants.CLIENT.FOUND_ROWS
+        options["client_flag"] = dbapi.constants.CLIENT.FOUND_ROWS  # count the rows that match, even if unchanged
         errors = list[Exception]()
         for endpoint in settings.endpoints:
             try:
-                connection, self._sockets[connection] = open_connection(
-                    settings, endpoint, self._path, self._tls, login, **options
-                )
+                connection, descriptor = open_connection(settings, endpoint, self._path, self._tls, login, **options)
+                self._sockets[connection] = descriptor
                 for setting in SESSION_SETTINGS:
                     connection.query(setting)
                 if len(settings.endpoints) == 1 or not _is_read_only(connection):
@@ -172,7 +174,9 @@ class MySQLServer(DatabaseServer):
         """
         driver = connection.connection.driver_connection
         if _is_read_only(driver):
-            raise (_Demoted if len(self._settings.endpoints) > 1 else OSError)("the server is read-only")
+            if len(self._settings.endpoints) > 1:
+                raise _Demoted("the server is read-only")
+            raise OSError("the server is read-only")
         yield
         if _is_read_only(driver):
             raise OSError("the server was demoted during this write, which may be missing on the new primary")
@@ -190,7 +194,8 @@ class MySQLServer(DatabaseServer):
 
     def is_conflict(self, error: BaseException) -> bool:
         """Return whether there was a deadlock, a conflicting write in a cluster, or a switchover before the write."""
-        return isinstance(error, _Demoted) or (bool(error.args) and error.args[0] in (1020, 1213, 3101))
+        code = error.args[0] if error.args else None
+        return isinstance(error, _Demoted) or code in _CONFLICT_CODES
 
 
 def _is_read_only(connection: Any) -> bool:

@@ -44,8 +44,8 @@ class ChangeNotifier:
     def wait(self, count: int, seconds: float) -> None:
         """Wait up to `seconds` for a change that happened after `count` was read."""
         with self._changed:
-            seconds = min(seconds, threading.TIMEOUT_MAX) if self._listening else min(seconds, FALLBACK_POLL_SECONDS)
-            self._changed.wait_for(lambda: self._count != count or self.closed, seconds)
+            longest = threading.TIMEOUT_MAX if self._listening else FALLBACK_POLL_SECONDS
+            self._changed.wait_for(lambda: self._count != count or self.closed, min(seconds, longest))
 
     def wake(self) -> None:
         """Wake all waiting threads."""
@@ -58,21 +58,22 @@ class ChangeNotifier:
             try:
                 for _ in self._database.changes(self._stop):
                     failures = 0
-                    self._broadcast(True)
+                    self._broadcast(listening=True)
             except (StoreUnavailable, StoreUnusable) as error:
                 log.debug("cannot listen for new jobs: %s", error)
             failures += 1
-            self._broadcast(False)
+            self._broadcast(listening=False)
             clock.wait(self._stop, backoff(failures, random.random(), first=0.1, longest=5.0))
 
     def _broadcast(self, listening: bool) -> None:
         with self._changed:
-            self._listening, self._count = listening, self._count + 1
+            self._listening = listening
+            self._count += 1
             self._changed.notify_all()
 
     def close(self) -> None:
         """Stop the listener and wake all waiting threads."""
         self._stop.set()
-        self._broadcast(False)
+        self._broadcast(listening=False)
         if self._thread:
             self._thread.join()

@@ -45,7 +45,8 @@ class _ProcessState:
 
     def __init__(self, database: Database, name: str, lease: float) -> None:
         self.table = JobTable(database, name)
-        self.notifier, self.renewer = ChangeNotifier(database), JobLeaseRenewer(self.table, lease)
+        self.notifier = ChangeNotifier(database)
+        self.renewer = JobLeaseRenewer(self.table, lease)
         self.settle_at = 0.0
 
 
@@ -183,23 +184,30 @@ class Queue:
         """
         if isinstance(data, str | bytes | Mapping):
             raise BadJob(f"put_many takes a list with one item per job, not a {type(data).__name__}. Use put")
-        same = {"priority": checked_priority(priority), "retries": self.retries}
+        common = {"priority": checked_priority(priority), "retries": self.retries}
         when = checked_time(run_at)
         self._check_same_database(on)
         with tempfile.SpooledTemporaryFile(SPOOL_CHARS, "w+", encoding="ascii") as lines:
             # Consume `data` before starting the transaction, because it may be slow or raise.
             lines.writelines(f"{encoded(item)}\n" for item in data)
-            return self._job_table().put_many(lines, same, when, on) if lines.tell() else []
+            if lines.tell() == 0:
+                return []
+            return self._job_table().put_many(lines, common, when, on)
 
     def _check_same_database(self, on: UserConnection | None) -> None:
         """Raise `BadJob` if `on` is connected to another database on the server, where no worker would find the job.
 
         A pooler may alias database names, so the server is queried, once per name.
         """
-        if on is None or not self._database.on_server or (name := database_of(on)) in self._same:
+        if on is None or not self._database.on_server:
             return
-        ask = Prepared(select(func.current_database() if self._database.on_postgresql else func.database()))
-        ours, theirs = (self._database.run(ask, on=item)[0][0] for item in (None, on))
+        name = database_of(on)
+        if name in self._same:
+            return
+        current_database = func.current_database() if self._database.on_postgresql else func.database()
+        query = Prepared(select(current_database))
+        ours = self._database.run(query)[0][0]
+        theirs = self._database.run(query, on=on)[0][0]
         if ours != theirs:
             raise BadJob(f"on= must be a connection to the job database {ours}, not to {theirs}")
         self._database.check_same_schema(on)
@@ -217,16 +225,17 @@ class Queue:
             StoreUnavailable: the database is still unreachable at the timeout, or it reports a permanent error before
                 any write has succeeded.
         """
-        return self._claim(math.inf if timeout is None else total_seconds(timeout, "timeout", error=BadJob))
+        seconds = math.inf if timeout is None else total_seconds(timeout, "timeout", error=BadJob)
+        return self._claim(seconds)
 
     def _claim(self, timeout: float, before: Watermark | None = None) -> Job | None:
         """Implement `claim`. With `before`, claim only jobs that existed at that point, each at most once."""
         table = self._job_table()
         end = self._now() + timeout
         notifier = self._process.get().notifier
-        count = None
+        changes_seen = None  # set late, because `notifier.count` starts a listener, which most calls do not need
         failures = 0
-        contended = 0
+        contended = 0  # polls in a row that saw a waiting job but did not get it
         while not notifier.closed:
             try:
                 with table.connect_deadline(end - self._now()):
@@ -241,18 +250,18 @@ class Queue:
             except StoreUnavailable as error:
                 if self._now() >= end or (error.permanent and not self._database.worked):
                     raise
-                failures = failures + 1
+                failures += 1
                 contended = 0
                 if failures == 1:
                     log.warning("%s: waiting for the database: %s", self.name, error)
                 seconds = backoff(failures, random.random(), first=0.1, longest=5.0)
-            if contended == 1:
+            if contended == 1:  # try once more at once, even after the timeout
                 continue
             if self._now() >= end:
                 return None
-            if count is not None:
-                notifier.wait(count, min(seconds, end - self._now()))
-            count = notifier.count()  # poll once more before waiting, in case a job arrived just before this
+            if changes_seen is not None:
+                notifier.wait(changes_seen, min(seconds, end - self._now()))
+            changes_seen = notifier.count()  # poll once more before waiting, in case a job arrived just before this
         return None
 
     def rest(self) -> float:
@@ -264,8 +273,10 @@ class Queue:
         readiness = table.readiness()
         if readiness.seconds <= 0:
             self._settle(table)
+        if readiness.waiting:
+            return 0.0
         # Poll often enough to notice a dead worker, or a job whose producer crashed before notifying us.
-        return 0.0 if readiness.waiting else max(0.0, min(readiness.seconds, self.lease / 3, MAX_POLL_SECONDS))
+        return max(0.0, min(readiness.seconds, self.lease / 3, MAX_POLL_SECONDS))
 
     def _settle(self, table: JobTable) -> None:
         """Apply the transitions that are due, and report the jobs whose lease has expired."""
@@ -283,9 +294,9 @@ class Queue:
         if started_at < local.settle_at:
             return started_at
         # Always settle the first time: nothing else finds leases from before a reboot.
-        ended = not local.settle_at or table.readiness().seconds <= 0
+        is_due = not local.settle_at or table.readiness().seconds <= 0
         local.settle_at = started_at + max(1.0, cooldown_seconds(self._now() - started_at))
-        if ended:
+        if is_due:
             self._settle(table)
         return self._now()
 
@@ -347,8 +358,8 @@ class Queue:
 
         Jobs enqueued during the iteration stay in the queue, as do jobs that fail and await a retry.
         """
-        now = self._job_table().mark()
-        while job := self._claim(0, now):
+        watermark = self._job_table().mark()
+        while job := self._claim(0, before=watermark):
             yield job
 
     def close(self) -> None:

@@ -102,9 +102,8 @@ def first_after_marks(first: Select[tuple[int]], marks: int) -> ColumnElement[in
     for at in range(marks):
         priority = bindparam(f"priority_{at}", type_=BigInteger)
         job = bindparam(f"after_{at}", type_=BigInteger)
-        parts += (
-            and_(jobs.c.priority > priority, *below),
-            and_(jobs.c.priority == priority, jobs.c.id > job - OVERLAP_IDS),
-        )
+        parts.append(and_(jobs.c.priority > priority, *below))  # the priorities between this mark and the previous one
+        parts.append(and_(jobs.c.priority == priority, jobs.c.id > job - OVERLAP_IDS))
         below = [jobs.c.priority < priority]
-    return func.coalesce(*(first.where(part).scalar_subquery() for part in (*parts, and_(*below))))
+    parts.append(and_(*below))  # the priorities below the last mark
+    return func.coalesce(*(first.where(part).scalar_subquery() for part in parts))

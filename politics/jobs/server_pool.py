@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import contextlib
 import functools
+import math
 import threading
 import time
 from collections import deque
@@ -139,13 +140,16 @@ class DatabaseServer(abc.ABC):
             del self._deadline.until
 
     def _remaining(self, most: float) -> float:
-        return min(most, getattr(self._deadline, "until", most + time.monotonic()) - time.monotonic())
+        """Return the seconds until this thread's `connect_deadline`, if it has one, but no more than `most`."""
+        until = getattr(self._deadline, "until", math.inf)
+        return min(most, until - time.monotonic())
 
     @contextlib.contextmanager
     def use(self) -> Iterator[Connection]:
         """Borrow a connection. After an error it is closed, which rolls back any open transaction."""
         pool = self._pool.get()
-        if not pool.permits.acquire(timeout=max(MIN_CONNECT_SECONDS, self._remaining(LOCK_TIMEOUT_SECONDS))):
+        timeout = max(MIN_CONNECT_SECONDS, self._remaining(LOCK_TIMEOUT_SECONDS))
+        if not pool.permits.acquire(timeout=timeout):
             raise TimeoutError(f"all {self._pool_size} connections are busy. Allow more with ?connections=20")
         try:
             connection = self._take_live_connection(pool.idle) or self._engine.connect()
@@ -160,7 +164,7 @@ class DatabaseServer(abc.ABC):
 
     def _take_live_connection(self, idle: deque[tuple[Connection, float]]) -> Connection | None:
         """Take a live connection from `idle`, if there is one."""
-        with contextlib.suppress(IndexError):
+        with contextlib.suppress(IndexError):  # `idle` is empty. Checking first would race with other threads.
             while True:
                 connection, since = idle.pop()
                 driver: Any = connection.connection.driver_connection

@@ -46,7 +46,8 @@ class SQLiteFile:
     def __init__(self, path: Path, create: bool) -> None:
         self.path = path
         self._wal_path = f"{path}-wal"
-        uri = f"{path.as_uri()}?mode={'rwc' if create else 'rw'}"
+        mode = "rwc" if create else "rw"
+        uri = f"{path.as_uri()}?mode={mode}"
         self._engine = create_engine(
             URL.create("sqlite", database=str(path)),
             creator=lambda: sqlite3.connect(uri, timeout=0, check_same_thread=False, uri=True),
@@ -87,13 +88,15 @@ class SQLiteFile:
             connection.close()
             raise
         self._wal_path = f"{os.path.realpath(self.path)}-wal"  # SQLite resolves symlinks for the WAL
-        self._file, self.identity = file_id(self.path), object()
+        self._file = file_id(self.path)
+        self.identity = object()
         return connection
 
     def _set_up(self, driver: Any) -> None:
         (mode,) = self.execute(driver, "PRAGMA journal_mode = WAL", {}).fetchone()
         # In WAL mode, `sync` flushes to disk. Some network drives do not support WAL, and there SQLite must flush.
-        driver.execute(f"PRAGMA synchronous = {'NORMAL' if mode == 'wal' else 'EXTRA'}")
+        synchronous = "NORMAL" if mode == "wal" else "EXTRA"
+        driver.execute(f"PRAGMA synchronous = {synchronous}")
         driver.execute(f"PRAGMA journal_size_limit = {MAX_WAL_BYTES}")
         enable_full_sync(driver)
         driver.create_function(MONOTONIC_FUNCTION, 0, time.monotonic)
@@ -104,16 +107,18 @@ class SQLiteFile:
         Retries briefly while another writer holds the lock. SQLite's own busy handler sleeps for at least 1 ms, which
         is ten times as long as a typical lock is held.
         """
-        started_at, pause = 0.0, 0.00001  # sleeps for about 60 µs in practice
+        busy_since = None
+        pause = 0.00001  # sleeps for about 60 µs in practice
         while True:
             try:
                 return driver.execute(sql, values)
             except sqlite3.OperationalError as error:
                 if not self.is_conflict(error):
                     raise
-                if started_at and time.monotonic() - started_at > BUSY_TIMEOUT_SECONDS:
+                if busy_since is None:
+                    busy_since = time.monotonic()
+                elif time.monotonic() - busy_since > BUSY_TIMEOUT_SECONDS:
                     raise
-            started_at = started_at or time.monotonic()
             time.sleep(pause)
             pause = min(0.01, pause * 1.3)
 
@@ -127,7 +132,8 @@ class SQLiteFile:
 
     def is_conflict(self, error: BaseException) -> bool:
         """Return whether another connection held the lock, in which case nothing was changed."""
-        return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY
+        primary_code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # the higher bits only add detail
+        return primary_code == sqlite3.SQLITE_BUSY
 
     def sync(self) -> None:
         """Flush all committed transactions to disk.
@@ -140,7 +146,8 @@ class SQLiteFile:
         except FileNotFoundError:
             return  # the WAL was checkpointed and removed when the last connection closed
         try:
-            getattr(os, "fdatasync", full_fsync)(wal)
+            flush = getattr(os, "fdatasync", full_fsync)  # macOS and Windows have no `fdatasync`
+            flush(wal)
             size = os.fstat(wal).st_size
         finally:
             os.close(wal)

@@ -37,9 +37,9 @@ class Prepared:
 
     def compiled(self, dialect: Dialect) -> Compiled:
         if dialect.name not in self.known:
-            made = self.statement.compile(
-                dialect=sqlite.dialect(paramstyle="named") if dialect.name == "sqlite" else dialect
-            )
+            with_named_parameters = sqlite.dialect(paramstyle="named") if dialect.name == "sqlite" else dialect
+            made = self.statement.compile(dialect=with_named_parameters)
+            # The driver gets the SQL directly, so we must supply the values that SQLAlchemy would have filled in.
             binds = {name: bind for bind, name in made.bind_names.items()}
             called = {name: bind.callable for name, bind in binds.items() if bind.callable}
             fixed = {name: bind.value for name, bind in binds.items() if not (bind.callable or bind.required)}
@@ -49,7 +49,8 @@ class Prepared:
     def run(self, driver: Any, dialect: Dialect, values: Mapping[str, Any], execute: Callable[..., Any]) -> Any:
         """Run the statement through `execute`. Return the rows, or the number of rows changed."""
         sql, called, fixed = self.compiled(dialect)
-        cursor = execute(driver, sql, fixed | {name: call() for name, call in called.items()} | dict(values))
+        computed = {name: call() for name, call in called.items()}
+        cursor = execute(driver, sql, fixed | computed | dict(values))
         if cursor.description:
             return cursor.fetchall()
         return inserted_ids(cursor) if self.statement.is_insert else cursor.rowcount
@@ -79,9 +80,12 @@ class Change:
         listed: bool = False,
     ) -> None:
         (key,) = which.selected_columns
-        whole = change.where(key == which.scalar_subquery() if one else key.in_(which))
-        whole = whole.returning(*columns) if columns else whole
+        is_selected = (key == which.scalar_subquery()) if one else key.in_(which)
+        whole = change.where(is_selected)
+        if columns:
+            whole = whole.returning(*columns)
         self.whole = whole if listed else Prepared(whole)
+        """The single statement, for databases with `RETURNING`. The others use `run`."""
         these = key.in_(bindparam("these", expanding=True))
         self._which = which
         self._change = change.where(these)
@@ -89,12 +93,12 @@ class Change:
 
     def run(self, connection: Connection, values: Mapping[str, Any]) -> Any:
         """Select, change and read back the rows, inside the caller's transaction."""
-        found = {"these": connection.execute(self._which, values).scalars().all()}
-        if found["these"]:
-            connection.execute(self._change, {**values, **found})
+        ids = connection.execute(self._which, values).scalars().all()
+        if ids:
+            connection.execute(self._change, {**values, "these": ids})
         if self._rows is None:
-            return len(found["these"])
-        return connection.execute(self._rows, found).all() if found["these"] else []
+            return len(ids)
+        return connection.execute(self._rows, {"these": ids}).all() if ids else []
 
 
 def inserted_ids(inserted: Any) -> list[tuple[int]]:

@@ -70,18 +70,25 @@ class JobRow(NamedTuple):
 def read_job(database: Database, job: int) -> JobRow | None:
     """Return a job's row, or None. The id may also be a string, for example from a URL."""
     number = int(job)
-    found = abs(number) < 1 << 63 and database.run(_JOB_ROW, {"job": number})  # databases reject larger ids
+    if abs(number) >= 2**63:  # databases reject such an id
+        return None
+    found = database.run(_JOB_ROW, {"job": number})
     return JobRow(*found[0]) if found else None
 
 
 def status(database: Database, job: int) -> JobStatus:
-    if not (found := read_job(database, job)):
+    found = read_job(database, job)
+    if found is None:
         return JobStatus("gone")
     why = error_summary(found.error) if found.error else None
     if found.state == JobState.DONE:
         return JobStatus("done", None, why)
-    name = _STATE_NAMES.get(found.state, "failed" if found.failures else "waiting")
-    return JobStatus(name, found.result and loads(found.result), why)
+    pending_name: StateName = "failed" if found.failures else "waiting"
+    name = _STATE_NAMES.get(found.state, pending_name)
+    progress = found.result  # until the job is done, this column holds its progress
+    if progress:
+        progress = loads(progress)
+    return JobStatus(name, progress, why)
 
 
 def newest_with_key(database: Database, queue: str, key: str) -> int | None:

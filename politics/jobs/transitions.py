@@ -82,6 +82,7 @@ c = jobs.c
 LEASE_EXPIRED_ERROR = "its worker has died, or has hung for longer than its hold: "
 FOREVER_SECONDS = 1e11
 """Stands in for an infinite duration, which MySQL cannot store."""
+_MAX_SKIPPED_PREFIXES = 100
 SECONDS: ColumnElement[float] = bindparam("seconds", type_=Double)
 OUT_OF_RETRIES = c.failures >= c.retries
 MAKE_WAITING = {"state": JobState.WAITING.sql, "until": null()}
@@ -164,9 +165,9 @@ class JobTable:
         now = self._database.now
         steady = self._database.steady
         paused = exists().where(queues.c.name == self.queue, queues.c.paused)
-        left = (func.substr(c.data, 1, len(prefix)) != prefix for prefix in self._skipped_prefixes)
-        waiting = select(c.id).where(self._in_queue, c.state == JobState.WAITING.sql, ~paused, *left)
-        this = waiting.where(c.id == bindparam("wanted"))
+        not_skipped = (func.substr(c.data, 1, len(prefix)) != prefix for prefix in self._skipped_prefixes)
+        waiting = select(c.id).where(self._in_queue, c.state == JobState.WAITING.sql, ~paused, *not_skipped)
+        by_id = waiting.where(c.id == bindparam("wanted"))
         if self._database.on_mysql:
             # With any other index, MySQL would sort and lock all waiting jobs.
             waiting = waiting.with_hint(jobs, "FORCE INDEX (politics_jobs_next)")
@@ -174,26 +175,32 @@ class JobTable:
         else:
             first = waiting.order_by(c.priority.desc(), c.id).limit(1)
         self._first = Prepared(first)
+
         claimed: dict[str, Any] = {"state": JobState.RUNNING.sql, "attempt": c.attempt + 1, "began_at": now}
         claimed["holder"] = bindparam("worker", callable_=lambda: self._database.holder(os.getpid()), type_=Text)
         claimed["result"] = null()  # clear the previous attempt's progress
         change = update(jobs).values(**claimed, until=steady + SECONDS, lease=SECONDS)
-        before = c.id <= bindparam("newest"), func.coalesce(c.began_at, 0.0) < bindparam("moment", type_=Double)
-        searches = [item.with_for_update(skip_locked=True) for item in (first, first.where(*before), this)]
+        lock_first = first.with_for_update(skip_locked=True)
+        lock_first_before_watermark = lock_first.where(
+            c.id <= bindparam("newest"), func.coalesce(c.began_at, 0.0) < bindparam("moment", type_=Double)
+        )
         columns = [c[name] for name in Claimed._fields]
-        self._claim, self._claim_before, self._claim_this = (
-            Change(search, change, *columns, one=True) for search in searches
-        )
-        self._claim_after = functools.cache(
-            lambda marks, before: Prepared(
-                change.where(c.id == first_after_marks(searches[before], marks)).returning(*columns)
-            )
-        )
+        self._claim = Change(lock_first, change, *columns, one=True)
+        self._claim_before = Change(lock_first_before_watermark, change, *columns, one=True)
+        self._claim_this = Change(by_id.with_for_update(skip_locked=True), change, *columns, one=True)
+
+        def claim_after(marks: int, has_watermark: bool) -> Prepared:
+            """Return a claim that starts at this number of marks. See `scan_cursor`."""
+            search = lock_first_before_watermark if has_watermark else lock_first
+            return Prepared(change.where(c.id == first_after_marks(search, marks)).returning(*columns))
+
+        self._claim_after = functools.cache(claim_after)
         self._moment_now = Prepared(select(func.max(c.id), now))
+
         these = c.id.in_(bindparam("their_ids", expanding=True))  # so that MySQL locks only these rows
         held = and_(these, self._running, tuple_(c.id, c.attempt).in_(bindparam("held", expanding=True)))
         renewed = update(jobs).values(until=steady + c.lease)
-        self._renew = Change(_unlocked(held, None), renewed, c.id, c.attempt, listed=True)
+        self._renew = Change(_unlocked(held, most=None), renewed, c.id, c.attempt, listed=True)
         self._held = select(c.id, c.attempt).where(held)
         return first
 
@@ -205,12 +212,17 @@ class JobTable:
         end = update(jobs).where(owned).values(ended_at=now)
         done = {"state": JobState.DONE.sql, "until": now + SECONDS, "result": message}
         done["error"] = bindparam("result_error", type_=Text)
-        self._complete, self._delete = Prepared(end.values(done)), Prepared(delete(jobs).where(owned))
+        self._complete = Prepared(end.values(done))
+        self._delete = Prepared(delete(jobs).where(owned))
         self._job_state = Prepared(select(c.state, c.attempt, c.error).where(c.id == bindparam("job")))
-        final = or_(OUT_OF_RETRIES, cast(SECONDS, Double).is_(None))
-        again = {"state": case((final, JobState.DEAD.sql), else_=JobState.LATER.sql)}
-        again["until"] = case((final, null()), else_=now + SECONDS)
-        failed = _set(ended_at=now, error=message, **again, failures=c.failures + 1)
+        final = or_(OUT_OF_RETRIES, cast(SECONDS, Double).is_(None))  # `fail` gets no pause if it must not retry
+        failed = _set(
+            ended_at=now,
+            error=message,
+            state=case((final, JobState.DEAD.sql), else_=JobState.LATER.sql),
+            until=case((final, null()), else_=now + SECONDS),
+            failures=c.failures + 1,
+        )
         self._fail = Change(select(c.id).where(owned).with_for_update(), failed, c.state, one=True)
         self._release = Prepared(end.values(MAKE_WAITING))
         self._put_off = Prepared(end.values(state=JobState.LATER.sql, until=now + SECONDS, error=message))
@@ -224,15 +236,18 @@ class JobTable:
         expired = and_(self._running, c.until <= steady)
         if not self._database.on_server:  # a lease that starts in the future predates a reboot: see `Database`
             expired = and_(self._running, or_(c.until <= steady, c.until - c.lease > steady))
-        gone = {
-            "state": case((OUT_OF_RETRIES, JobState.DEAD.sql), else_=JobState.WAITING.sql),
-            "until": null(),
-            "ended_at": now,
-        }
         due = and_(self._in_queue, c.state == JobState.LATER.sql, c.until <= now)
         old = and_(self._in_queue, c.state == JobState.DONE.sql, c.until <= now)
-        self._settle = Change(_unlocked(due), update(jobs).values(MAKE_WAITING)), Change(_unlocked(old), delete(jobs))
-        lost = _set(**gone, error=LEASE_EXPIRED_ERROR + c.holder, failures=c.failures + 1)
+        activate_due = Change(_unlocked(due), update(jobs).values(MAKE_WAITING))
+        delete_old = Change(_unlocked(old), delete(jobs))
+        self._settle = activate_due, delete_old
+        lost = _set(
+            state=case((OUT_OF_RETRIES, JobState.DEAD.sql), else_=JobState.WAITING.sql),
+            until=null(),
+            ended_at=now,
+            error=LEASE_EXPIRED_ERROR + c.holder,
+            failures=c.failures + 1,
+        )
         self._expire = Change(_unlocked(expired), lost, *(c[name] for name in Claimed._fields), c.state, c.error)
         soonest = select(func.min(c.until)).where(self._in_queue, c.until.is_not(None))
         clocks = {JobState.LATER: now, JobState.RUNNING: steady, JobState.DONE: now}
@@ -243,9 +258,12 @@ class JobTable:
     def _insert_statements(self, insert: Any) -> tuple[Prepared, Prepared]:
         """Return two INSERTs for one job: an unconditional one, and one that skips a duplicate key."""
         values = {name: bindparam(name, type_=c[name].type) for name in ("data", "priority", "key", "retries")}
-        rows = (row := insert.values(values)), self._database.ignore_duplicate(row)
-        put, once = (Prepared(item.returning(c.id) if self._database.returning else item) for item in rows)
-        return put, once
+        put = insert.values(values)
+        once = self._database.ignore_duplicate(put)
+        if self._database.returning:
+            put = put.returning(c.id)
+            once = once.returning(c.id)
+        return Prepared(put), Prepared(once)
 
     def _moment(self, when: datetime | timedelta) -> ColumnElement[float]:
         if isinstance(when, datetime):
@@ -254,16 +272,21 @@ class JobTable:
 
     def put(self, job: dict[str, Any], when: When, on: UserConnection | None) -> Enqueued:
         """Enqueue a job and return it. If its key is taken, return the existing job instead."""
-        put, once = (
-            (self._put, self._put_once)
-            if when is None
-            else self._insert_statements(self._later.values(until=self._moment(when)))
-        )
-        while not (found := self._database.run(put if job["key"] is None else once, job, on)):
-            if found := self._database.run(self._same_key, {"its_key": job["key"]}, on):
-                return Enqueued(*found[0])  # otherwise the job with that key has just finished, so try again
+        if when is None:
+            put, once = self._put, self._put_once
+        else:
+            put, once = self._insert_statements(self._later.values(until=self._moment(when)))
+        insert = put if job["key"] is None else once
+        while True:
+            inserted = self._database.run(insert, job, on)
+            if inserted:
+                break
+            existing = self._database.run(self._same_key, {"its_key": job["key"]}, on)
+            if existing:
+                return Enqueued(*existing[0])
+            # The job with that key has just finished, so try again.
         self._database.notify(self.queue, on)
-        enqueued = Enqueued(int(found[0][0]), job["data"])
+        enqueued = Enqueued(int(inserted[0][0]), job["data"])
         if self._database.on_mysql and job["key"] is not None:
             return self._read_back(enqueued, on)
         return enqueued
@@ -280,17 +303,18 @@ class JobTable:
         """Atomically enqueue one keyless job per line and return their ids. `common` has the other column values."""
 
         def put(connection: Connection) -> list[int]:
-            times = self._database.now, null() if when is None else self._moment(when)
-            put_at, until = connection.execute(select(*times)).one()
+            due = null() if when is None else self._moment(when)
+            put_at, until = connection.execute(select(self._database.now, due)).one()
             state = JobState.WAITING if when is None else JobState.LATER
             row = {"queue": self.queue, "state": int(state), "attempt": 0, "failures": 0, **common}
             return put_lines(self._database, connection, {**row, "put_at": put_at, "until": until}, lines)
 
-        if on is None:
+        user_connection = None if on is None else self._database.user_connection(on)
+        if user_connection is None:
             found = self._database.run_in_transaction(put)
-        elif isinstance(owned := self._database.user_connection(on), Connection):
-            found = put(owned)
-        else:
+        elif isinstance(user_connection, Connection):
+            found = put(user_connection)
+        else:  # Django's connection cannot run SQLAlchemy's bulk insert
             lines.seek(0)
             found = [self.put({"data": line[:-1], "key": None, **common}, when, on).id for line in lines]
         self._database.notify(self.queue, on)
@@ -310,24 +334,29 @@ class JobTable:
             self._update_skipped()
         if self._idle and not self._database.on_postgresql and not self._database.run(self._first):
             return None  # the update below would lock an SQLite file even if it changed nothing
-        values = {"seconds": seconds, **(before._asdict() if before else {})}
+        values = {"seconds": seconds}
+        if before:
+            values |= before._asdict()
         marks = self._cursor.get(self._now()) if self._database.on_postgresql else []
-        claimed = marks and self._search(
-            self._claim_after(len(marks), before is not None), values | mark_parameters(marks)
-        )
-        if not claimed:
-            claimed = self._search(self._claim_before if before else self._claim, values, full_scan=True)
-        self._idle = not claimed
-        return claimed or None
+        claimed = None
+        if marks:
+            from_marks = self._claim_after(len(marks), before is not None)
+            claimed = self._search(from_marks, values | mark_parameters(marks))
+        if claimed is None:
+            from_start = self._claim_before if before else self._claim
+            claimed = self._search(from_start, values, full_scan=True)
+        self._idle = claimed is None
+        return claimed
 
     def _search(
         self, claim: Prepared | Change, values: Mapping[str, Any], *, full_scan: bool = False
     ) -> Claimed | None:
-        counters = self._now()
+        started_at = self._now()
         # After a power failure SQLite may reissue this attempt number, but its previous holder is dead too.
         found = self._database.run(claim, values, safe=False)
         claimed = Claimed(*found[0]) if found else None
-        self._cursor.record(counters, self._now(), claimed and (claimed.priority, claimed.id), full_scan=full_scan)
+        position = (claimed.priority, claimed.id) if claimed else None
+        self._cursor.record(started_at, self._now(), position, full_scan=full_scan)
         return claimed
 
     def claim_this(self, job: int, seconds: float) -> Claimed | None:
@@ -360,7 +389,8 @@ class JobTable:
         renewed = {(job, attempt) for job, attempt in self._database.run(self._renew, names, safe=False)}
         if len(renewed) == len(held):
             return renewed, set()
-        return renewed, set(held) - renewed - {(job, attempt) for job, attempt in self._database.run(self._held, names)}
+        still_held = {(job, attempt) for job, attempt in self._database.run(self._held, names)}
+        return renewed, set(held) - renewed - still_held
 
     def complete(
         self,
@@ -377,7 +407,8 @@ class JobTable:
         so if the worker or the caller runs that version, the caller sees a result of None.
         """
         owned: dict[str, Any] = {"job": job, "its_attempt": attempt}
-        keep = min(keep, FOREVER_SECONDS) if self._database.on_mysql else keep
+        if self._database.on_mysql:
+            keep = min(keep, FOREVER_SECONDS)
         if keep:
             changed = self._database.run(
                 self._complete, owned | {"message": result, "result_error": result_error, "seconds": keep}, on
@@ -387,8 +418,11 @@ class JobTable:
         if changed or on is not None:
             return bool(changed)
         # An earlier call may have succeeded and lost its response. The row then has our attempt, or is deleted.
-        state, its_attempt, _ = self._found(job) or (JobState.DONE, attempt, None)
-        return (state, its_attempt) == (JobState.DONE, attempt)
+        row = self._found(job)
+        if row is None:
+            return True
+        state, its_attempt, _ = row
+        return state == JobState.DONE and its_attempt == attempt
 
     def _found(self, job: int) -> tuple[int, int, str | None] | None:
         """Return a job's state, attempt and error, or None if it has been deleted."""
@@ -409,24 +443,29 @@ class JobTable:
         if found:
             state = found[0][0]
         else:  # an earlier call may have succeeded, as in `complete`
-            state, *how = self._found(job) or (None,)
-            if how != [attempt, error]:
+            row = self._found(job)
+            if row is None:
+                return None
+            state, its_attempt, its_error = row
+            if its_attempt != attempt or its_error != error:
                 return None
         self._database.notify(self.queue)  # so that idle workers learn when the retry is due
         return JobState(state)
 
     def skip_prefix(self, prefix: str, seconds: float) -> None:
         """Skip jobs whose data has this prefix for `seconds`. The number of prefixes is capped to bound the query."""
-        if len(self._skipped_prefixes) < 100:
+        if len(self._skipped_prefixes) < _MAX_SKIPPED_PREFIXES:
             self._update_skipped({prefix: self._now() + seconds})
 
     def _update_skipped(self, more: Mapping[str, float] = {}) -> None:
         """Add skipped prefixes and drop expired ones."""
         with self._skip_lock:
-            now, before = self._now(), self._skipped_prefixes
+            now = self._now()
+            before = self._skipped_prefixes
             self._skipped_prefixes = {item: end for item, end in {**before, **more}.items() if end > now}
             if self._skipped_prefixes.keys() != before.keys():
-                self._prepare_settling(self._prepare_claiming())
+                first = self._prepare_claiming()  # the prefixes are part of the statements
+                self._prepare_settling(first)
 
     def put_off(self, job: int, attempt: int, why: str, pause: float) -> None:
         """Delay a job that we hold by `pause` seconds, without counting a failure."""

@@ -31,18 +31,28 @@ class Fields:
 
 
 def _pack_fields(value: Fields) -> list[Any]:
-    parts = [value.values, value.state] if value.state else [value.values]
-    return [value.name, *({name: _pack(item) for name, item in part.items()} for part in parts)]
+    parts = [value.name, {name: _pack(item) for name, item in value.values.items()}]
+    if value.state:
+        parts.append({name: _pack(item) for name, item in value.state.items()})
+    return parts
 
 
 def _unpack_fields(parts: list[Any]) -> Fields:
-    return Fields(parts[0], *({name: _unpack(item) for name, item in part.items()} for part in parts[1:3]))
+    name = parts[0]
+    values_and_state = map(_unpack_values, parts[1:3])  # the state is optional
+    return Fields(name, *values_and_state)
+
+
+def _unpack_values(items: dict[str, Any]) -> dict[str, Any]:
+    return {key: _unpack(value) for key, value in items.items()}
 
 
 def _format_datetime(value: dt.datetime) -> str:
     """Format a datetime with its UTC offset and, following RFC 9557, its time zone name."""
     zone = value.tzinfo
-    return value.isoformat() + (f"[{zone.key}]" if isinstance(zone, zoneinfo.ZoneInfo) and zone.key else "")
+    if isinstance(zone, zoneinfo.ZoneInfo) and zone.key:
+        return f"{value.isoformat()}[{zone.key}]"
+    return value.isoformat()
 
 
 def _parse_datetime(text: str) -> dt.datetime:
@@ -67,7 +77,7 @@ _TYPES: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[
     "uuid": (UUID, str, UUID),
     "bytes": ((bytes, bytearray, memoryview), lambda value: b64encode(value).decode(), b64decode),
     "object": (Fields, _pack_fields, _unpack_fields),
-    "dict": ((), dict, lambda items: {key: _unpack(value) for key, value in items.items()}),
+    "dict": ((), dict, _unpack_values),  # matches no type: `_pack` uses it to escape a dict that looks like a tag
 }
 """Tag -> (types, encoder, decoder)."""
 
@@ -79,7 +89,9 @@ def _pack(value: Any) -> Any:
     if isinstance(value, dict):
         packed = {key: _pack(item) for key, item in value.items()}
         return {"$dict": packed} if _is_tagged(packed) else packed
-    return [*map(_pack, value)] if isinstance(value, list | tuple) else value
+    if isinstance(value, list | tuple):
+        return [*map(_pack, value)]
+    return value
 
 
 def _is_tagged(value: dict[Any, Any]) -> bool:
@@ -93,10 +105,12 @@ def _unpack(value: Any) -> Any:
         return value
     if not _is_tagged(value):
         return {key: _unpack(item) for key, item in value.items()}
-    ((name, packed),) = value.items()
-    if name[1:] not in _TYPES:
-        raise ValueError(f"Unknown type {name}, written by a newer version. Upgrade politics")
-    return _TYPES[name[1:]][2](packed)
+    ((tag, packed),) = value.items()
+    name = tag.removeprefix("$")
+    if name not in _TYPES:
+        raise ValueError(f"Unknown type {tag}, written by a newer version. Upgrade politics")
+    _, _, unpack = _TYPES[name]
+    return unpack(packed)
 
 
 def dumps(data: Any, *, ascii_only: bool = True) -> str:

@@ -50,24 +50,30 @@ def connection_of(on: UserConnection) -> Connection | DjangoConnection:
 def database_of(on: UserConnection) -> str | None:
     """Return the database name that the user's connection was configured with."""
     connection = connection_of(on)
-    return (
-        connection.engine.url.database if isinstance(connection, Connection) else str(connection.settings_dict["NAME"])
-    )
+    if isinstance(connection, Connection):
+        return connection.engine.url.database
+    return str(connection.settings_dict["NAME"])
 
 
 def is_open(on: UserConnection) -> bool:
     """Return whether a transaction is open on `on`."""
-    on = on() if isinstance(on, scoped_session) else on
-    return on.in_transaction() if isinstance(on, Connection | Session) else on.in_atomic_block
+    if isinstance(on, scoped_session):
+        on = on()  # the current session
+    if isinstance(on, Connection | Session):
+        return on.in_transaction()
+    return on.in_atomic_block
 
 
 def _dialect_name(connection: Connection | DjangoConnection) -> str:
-    return connection.dialect.name if isinstance(connection, Connection) else str(getattr(connection, "vendor", ""))
+    if isinstance(connection, Connection):
+        return connection.dialect.name
+    return str(getattr(connection, "vendor", ""))
 
 
 def check_server(connection: Connection | DjangoConnection, *others: str) -> None:
     """Raise `BadJob` if the user's connection has one of these dialects, e.g. SQLite in a test suite."""
-    if (kind := _dialect_name(connection)) in others:
+    kind = _dialect_name(connection)
+    if kind in others:
         raise BadJob(f"on= must be a connection to the job database, not to a {kind} database")
 
 
@@ -76,9 +82,8 @@ def check_file(connection: Connection | DjangoConnection, path: Path) -> None:
     found = "a server"
     if _dialect_name(connection) == "sqlite":
         execute = connection.exec_driver_sql if isinstance(connection, Connection) else connection.connection.execute
-        found = (
-            next(file for _, name, file in execute("PRAGMA database_list") if name == "main") or "a database in memory"
-        )
+        main_file = next(file for _, name, file in execute("PRAGMA database_list") if name == "main")
+        found = main_file or "a database in memory"
         if os.path.realpath(found) == os.path.realpath(path):
             return
         with contextlib.suppress(OSError):  # one of the files does not exist yet

@@ -17,6 +17,8 @@ MAX_DATA_BYTES = 1 << 20
 MAX_ERROR_CHARS = 20_000
 """The limit for a stored error: half for the traceback and half for the message."""
 TRACEBACK = "Traceback (most recent call last):\n"
+_MESSAGE_LINE = re.compile(r"^(?: *\| )?([^\s+].*)", re.MULTILINE)
+"""A line of a traceback that is not indented, apart from the `| ` margin of an exception group."""
 
 
 def encoded(data: Any) -> str:
@@ -81,8 +83,12 @@ def sanitize_error(error: str) -> str:
     if len(error) > MAX_ERROR_CHARS:
         at = _message_offset(error)
         half = MAX_ERROR_CHARS // 2
-        end = error[max(0, at - half) : at].partition("\n")[2]
-        error = (error[:at] if at <= half else f"{TRACEBACK}  ...\n{end}") + error[at : at + half]
+        traceback = error[:at]
+        message = error[at:]
+        if len(traceback) > half:
+            last_whole_lines = traceback[-half:].partition("\n")[2]
+            traceback = f"{TRACEBACK}  ...\n{last_whole_lines}"
+        error = traceback + message[:half]
     return mask_passwords(error).replace("\0", "\\0").encode(errors="backslashreplace").decode()
 
 
@@ -98,5 +104,5 @@ def _message_offset(error: str) -> int:
     """Return the offset of the last exception's message."""
     start = error.rfind(TRACEBACK)
     begin = 0 if start < 0 else start + len(TRACEBACK)
-    found = re.compile(r"^(?: *\| )?([^\s+].*)", re.MULTILINE).search(error, begin)  # exception groups are indented
+    found = _MESSAGE_LINE.search(error, begin)
     return found.start(1) if found else begin
