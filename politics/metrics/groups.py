@@ -83,11 +83,13 @@ class Metrics:
         self._wall = wall
         self._report = report
         self._lock = threading.Lock()  # guards the counts
-        self._last_event_until = 0.0
+        self._last_event_until = 0.0  # the end of our lease according to the events, or 0 if we have none
         self._unrenewed_until = math.inf  # the deadline that the last failed renewal should have extended
         self._leaderless_since: float | None = self._now()
         self._slot_started_at: float | None = None
-        self._store_responded = self._store_down = self._overdue = False
+        self._overdue = False
+        self._store_responded = False  # see `STORE_RESPONDED`
+        self._store_down = False  # from `STORE_SILENT` until `STORE_ANSWERS`
         self._fence = self._terms = self._takeovers = self._renewals_failed = 0
         self._last_done = 0.0
         self._slots = dict.fromkeys((*SLOT_RESULTS.values(), "skipped"), 0)
@@ -197,7 +199,8 @@ class Metrics:
             case EventKind.ELECTED:
                 self._set_leader(until=event.until or 0.0)
                 self._terms += 1
-                self._takeovers += bool(event.takeover)
+                if event.takeover:
+                    self._takeovers += 1
             case EventKind.RENEWED:
                 self._set_leader(until=event.until or 0.0)
                 self._latency.observe(event.seconds or 0.0)

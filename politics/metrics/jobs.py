@@ -28,6 +28,6 @@ class JobMetrics:
 
     def see(self, task: str, done: bool, seconds: float) -> None:
         """Record a finished job and its duration. `done` is false if it failed."""
-        labels = task, "done" if done else "failed"
-        self._jobs.labels(*labels).inc()
-        self._duration.labels(*labels).observe(seconds)
+        result = "done" if done else "failed"
+        self._jobs.labels(task, result).inc()
+        self._duration.labels(task, result).observe(seconds)

@@ -45,7 +45,8 @@ class StoreCheck:
         self._servers: dict[int, tuple[Register, list[str]]] = {}  # by `id`: a custom register may be unhashable
         for name, store in stores.items():
             server = store.shard(name)
-            self._servers.setdefault(id(server), (server, []))[1].append(name)
+            _, names = self._servers.setdefault(id(server), (server, []))
+            names.append(name)
         self._identify_at = dict.fromkeys(self._servers, now())
 
     def start(self) -> None:

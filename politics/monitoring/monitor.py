@@ -149,10 +149,12 @@ def _pooled(totals: Samples, live: Sequence[Samples]) -> Iterator[Sample]:
         name, labels = json.loads(key)
         groups.add(labels["group"])
         values = [samples[key] for samples in (totals, *live) if key in samples]
-        yield Sample(name, labels, min(values) if name == LEADERLESS else max(values))
+        value = min(values) if name == LEADERLESS else max(values)
+        yield Sample(name, labels, value)
     layout = MetricFamilies()
     for group in sorted(groups):
-        for zero in Metrics(group, layout).counters():  # the totals leave out those that are still 0
+        # The totals leave out counters that are still 0, so get the full list from a new `Metrics`.
+        for zero in Metrics(group, layout).counters():
             yield zero._replace(value=totals.get(_key(zero), 0.0))
 
 
@@ -219,14 +221,18 @@ class _Publisher:
 
     def _publish(self, last: bool) -> None:
         changed = self._changed
-        self._changed = False
+        self._changed = False  # before reading the counters, so that a concurrent event is published next time
         counts = self._published
         if changed:  # there are ten times as many counters as gauges
             samples = (sample for metrics in self._by_lease.values() for sample in metrics.counters())
             counts = {_key(sample): sample.value for sample in samples if sample.value}
-        increments = {key: added for key, count in counts.items() if (added := count - self._published.get(key, 0))}
+        increments = {}
+        for key, count in counts.items():
+            added = count - self._published.get(key, 0)
+            if added:
+                increments[key] = added
         current = self._gauge_samples()
-        gauges = {_key(sample): sample.value for sample in current}
+        gauges = {} if last else {_key(sample): sample.value for sample in current}
         maxima = {_key(sample): sample.value for sample in current if sample.name == LAST_DONE and sample.value}
-        self._shared.write(self.id, gauges={} if last else gauges, increments=increments, maxima=maxima)
+        self._shared.write(self.id, gauges=gauges, increments=increments, maxima=maxima)
         self._published = counts

@@ -51,7 +51,9 @@ def private_directory() -> Path:
     directory = Path(tempfile.gettempdir(), f"politics-metrics-{user}")
     directory.mkdir(mode=0o700, exist_ok=True)
     found = directory.lstat()
-    if sys.platform != "win32" and (found.st_uid != user or not stat.S_ISDIR(found.st_mode) or found.st_mode & 0o022):
+    others_can_write = found.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+    is_private = found.st_uid == user and stat.S_ISDIR(found.st_mode) and not others_can_write
+    if sys.platform != "win32" and not is_private:
         raise PermissionError(f"{directory} is not a directory that only this user can write to")
     return directory
 
@@ -75,7 +77,8 @@ class SharedSamples:
     """
 
     def __init__(self, groups: Sequence[str]) -> None:
-        server = socket.gethostname(), os.getpgrp() if sys.platform != "win32" else 0, sys.argv, sorted(groups)
+        process_group = os.getpgrp() if sys.platform != "win32" else 0
+        server = socket.gethostname(), process_group, sys.argv, sorted(groups)
         self._name = hashlib.sha256(json.dumps(server).encode()).hexdigest()[:32]
 
     def write(self, writer: str, *, gauges: Samples, increments: Samples, maxima: Samples) -> None:

@@ -70,7 +70,8 @@ def open_admin(url: str | None) -> Iterator[JobAdmin]:
 
 def warn_if_unknown_queue(admin: JobAdmin, queue: str) -> None:
     """Warn if `queue` has no jobs, since its name may be misspelt."""
-    if queue not in (queues := [item.queue for item in admin.stats()]):
+    queues = [item.queue for item in admin.stats()]
+    if queue not in queues:
         print_error(f"Queue {queue!r} has no jobs. Other queues: {', '.join(queues) or 'none'}")
 
 
@@ -97,16 +98,19 @@ def stats(database: DatabaseOption = None, watch: WatchOption = False, as_json: 
 
 def table(found: list[QueueStats], before: dict[str, int]) -> Text:
     """Render one line per queue. If `before` has the previous finished counts, add a throughput column."""
-    header = ("queue", "waiting", "later", "running", "done", "dead", "oldest", *(["ended/s"] if before else []))
-    rows = [
-        (
-            item.queue + (" (paused)" if item.paused else ""),
-            *map(str, (item.waiting, item.later, item.running, item.done, item.dead)),
-            "-" if item.oldest is None else format_duration(item.oldest),
-            *([str(max(0, item.done + item.dead - before.get(item.queue, 0)))] if before else []),
-        )
-        for item in found
-    ]
+    header = ["queue", "waiting", "later", "running", "done", "dead", "oldest"]
+    if before:
+        header.append("ended/s")
+    rows = []
+    for item in found:
+        name = f"{item.queue} (paused)" if item.paused else item.queue
+        counts = item.waiting, item.later, item.running, item.done, item.dead
+        oldest = "-" if item.oldest is None else format_duration(item.oldest)
+        row = [name, *map(str, counts), oldest]
+        if before:
+            ended = item.done + item.dead - before.get(item.queue, 0)
+            row.append(str(max(0, ended)))
+        rows.append(row)
     lines = aligned([header, *rows])
     lines[0].stylize("bold")
     return Text("\n").join(lines) if rows else styled("no jobs")
@@ -135,20 +139,28 @@ def list_(
     if as_json:
         out.print(json.dumps([json_row(job) for job in found]))
         return
-    failed = any(job.error for job in found)
-    header = ("job", "queue", "state", "attempt", "put", "data", *(["last error"] if failed else []))
-    rows = [
-        (
-            *(str(job.id), job.queue, str(job.state), str(job.attempt), format_time(job.put_at)),
-            truncate(to_json(to_display_json(job.data))),
-            *([truncate(error_summary(job.error or ""), 2 * MAX_DATA_LENGTH)] if failed else []),
-        )
-        for job in found
-    ]
-    for line in aligned([header, *rows]) if rows else [styled("no jobs")]:
+    for line in _job_lines(found):
         out.print(line)
     if len(found) == number:
         out.print(f"there may be more: -n {number * 10}")
+
+
+def _job_lines(found: list[JobDetails]) -> list[Text]:
+    """Render one line per job. If any job has an error, add a column for it."""
+    if not found:
+        return [styled("no jobs")]
+    has_errors = any(job.error for job in found)
+    header = ["job", "queue", "state", "attempt", "put", "data"]
+    if has_errors:
+        header.append("last error")
+    rows = []
+    for job in found:
+        data = truncate(to_json(to_display_json(job.data)))
+        row = [str(job.id), job.queue, str(job.state), str(job.attempt), format_time(job.put_at), data]
+        if has_errors:
+            row.append(truncate(error_summary(job.error or ""), 2 * MAX_DATA_LENGTH))
+        rows.append(row)
+    return aligned([header, *rows])
 
 
 def to_json(data: Any) -> str:
@@ -165,23 +177,29 @@ def parse_states(words: list[str] | None) -> list[JobState]:
     """Parse the `--state` values."""
     require_extra()
     names = [name for word in words or () for name in word.split(",")]
-    if wrong := [name for name in names if name.upper() not in JobState.__members__]:
+    wrong = [name for name in names if name.upper() not in JobState.__members__]
+    if wrong:
         raise typer.BadParameter(f"Unknown state {wrong[0]!r}. Use {', '.join(map(str, JobState))}")
     return [JobState[name.upper()] for name in names]
 
 
 def format_time(seconds: float | None) -> str:
     """Format a Unix time as ISO 8601 in UTC."""
-    return "-" if seconds is None else datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")[:-6] + "Z"
+    if seconds is None:
+        return "-"
+    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
 def json_row(job: JobDetails) -> dict[str, Any]:
     """Return a job as `--json` prints it."""
     row: dict[str, Any] = job._asdict() | {"state": str(job.state), "data": to_display_json(job.data)}
-    times = {name: None if row[name] is None else format_time(row[name]) for name in ("put_at", "began_at", "ended_at")}
-    result = None if job.result is None else to_display_json(job.result)
-    done = job.state is JobState.DONE
-    return row | times | {"result": result if done else None, "progress": None if done else result}
+    for name in ("put_at", "began_at", "ended_at"):
+        if row[name] is not None:
+            row[name] = format_time(row[name])
+    stored = None if job.result is None else to_display_json(job.result)
+    if job.state is JobState.DONE:
+        return row | {"result": stored, "progress": None}
+    return row | {"result": None, "progress": stored}
 
 
 def show(
@@ -199,12 +217,13 @@ def show(
         out.print(json.dumps(row))
         return
     row["seconds"] = None if found.seconds is None else format_duration(max(0.0, found.seconds))
-    names = {"seconds": {"later": "runs in", "running": "held for", "done": "kept for"}.get(row["state"], "")}
+    seconds_label = {"later": "runs in", "running": "held for", "done": "kept for"}.get(row["state"], "")
     error = row.pop("error")
     for name, value in row.items():
         if value is not None:
             text = to_json(value) if name in ("data", "result", "progress") else str(value)
-            out.print(f"{names.get(name, name.replace('_', ' ')):10}{text}")
+            label = seconds_label if name == "seconds" else name.replace("_", " ")
+            out.print(f"{label:10}{text}")
     for line in (error or "").splitlines():
         out.print(line)
 

@@ -91,7 +91,9 @@ def work(
     if processes and not hasattr(os, "killpg"):
         raise typer.BadParameter("--processes needs Linux or macOS. On Windows, start this command several times")
     path = list(sys.path)  # before the application changes it
-    names = [name for name in ",".join(queues).split(",") if name] if queues and any(queues) else None
+    names = None
+    if queues and any(queues):
+        names = [name for name in ",".join(queues).split(",") if name]
     with application_logging(log_level, as_json=log_json):
         jobs = load(target)
     try:
@@ -106,17 +108,13 @@ def work(
     with contextlib.ExitStack() as stack:
         if processes:
             options = {"target": target, "queues": names, "level": log_level, "as_json": log_json, "path": path}
+            command = functools.partial(_child_command, {"grace": grace, **options})
+            on_result = worker.on_end if metrics else None
             children = stack.enter_context(
-                worker_processes(
-                    jobs,
-                    worker.queues,
-                    processes,
-                    grace,
-                    functools.partial(_child_command, {"grace": grace, **options}),
-                    on_result=worker.on_end if metrics else None,
-                )
+                worker_processes(jobs, worker.queues, processes, grace, command, on_result=on_result)
             )
-            begin, healthy = children.begin, lambda: children.alive
+            begin = children.begin
+            healthy = lambda: children.alive  # noqa: E731
         if metrics and metrics_port is not None:
             stack.enter_context(serve_metrics(target, [metrics], metrics_host, metrics_port, healthy))
         process([begin])
@@ -145,7 +143,8 @@ def work_alone(
     """The entry point of a `--processes` child. See `work` and `work_as_child` for the arguments."""
 
     def load_with_logging() -> Jobs:
-        with application_logging(LogLevel(level) if level else None, as_json=as_json):
+        log_level = LogLevel(level) if level else None
+        with application_logging(log_level, as_json=as_json):
             return load(target)
 
     work_as_child(load_with_logging, queues, grace, result_fd, crew)

@@ -66,8 +66,10 @@ class RegisteredTask:
                 raise BadJob(f"Cannot serialize {name}. Make it a dataclass, or pass find= to look it up by id")
             return
         check_plain_callables("Jobs", [(name, work)], work=name)
-        if inspect.isfunction(work) and next(iter(_signature(work).parameters), "") == "self":
-            raise BadJob(f"{work.__qualname__} is a method. Put @jobs.task on its class instead")
+        if inspect.isfunction(work):
+            first_parameter = next(iter(_signature(work).parameters), "")
+            if first_parameter == "self":
+                raise BadJob(f"{work.__qualname__} is a method. Put @jobs.task on its class instead")
 
     def describe(self, work: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Return the job data for a call to this function or bound method.
@@ -83,23 +85,32 @@ class RegisteredTask:
             data |= {"method": work.__name__, "object": self._identify(owner)}
         else:
             _check_arguments(self.name, self.work, args, kwargs)
-        data |= {name: value for name, value in (("args", args), ("kwargs", kwargs)) if value}
+        if args:
+            data["args"] = args
+        if kwargs:
+            data["kwargs"] = kwargs
         try:
             classes = self._classes(data.get("method"))
-            if "method" in data and not self.find and (state := extra_state(work.__self__, classes)):
-                data["state"] = state
-            return {name: value if name == "state" else pack_objects(value, classes) for name, value in data.items()}
+            stores_instance = "method" in data and not self.find
+            state = extra_state(work.__self__, classes) if stores_instance else {}
+            packed = {name: pack_objects(value, classes) for name, value in data.items()}
+            if state:
+                packed["state"] = state  # `extra_state` has packed it
+            return packed
         except RecursionError as error:
             raise BadJob(f"The arguments of {self.name} are nested too deeply") from error
 
     def _classes(self, method: str | None) -> Mapping[str, type]:
         """Return the classes whose instances are allowed as arguments."""
-        return classes_of(self.work, self._method(method)) if isinstance(self.work, type) else classes_of(self.work)
+        if isinstance(self.work, type):
+            return classes_of(self.work, self._method(method))
+        return classes_of(self.work)
 
     def _identify(self, owner: Any) -> Any:
         if not self.find:
             return {field.name: getattr(owner, field.name) for field in dataclasses.fields(owner) if field.init}
-        if (number := getattr(owner, "id", None)) is None:
+        number = getattr(owner, "id", None)
+        if number is None:
             raise BadJob(f"This {self.name} has no id for a worker to find it by. Save it first")
         return number
 
@@ -124,14 +135,17 @@ class RegisteredTask:
         return functools.partial(work, *args, **kwargs)
 
     def _method(self, name: object) -> Callable[..., Any]:
-        found = getattr(self.work, name, None) if isinstance(name, str) and name[:1] != "_" else None
+        found = None
+        if isinstance(name, str) and not name.startswith("_"):
+            found = getattr(self.work, name, None)
         if not inspect.isfunction(found):
             raise BadJob(f"{self.name} has no public method {name!r}")
         return found
 
     def _object(self, identity: Any, state: Any, classes: Mapping[str, type]) -> Any:
         if self.find:
-            if (found := self.find(identity)) is None:
+            found = self.find(identity)
+            if found is None:
                 raise ObjectGone(f"{self.name} {identity!r} does not exist")
             return found
         if not isinstance(identity, dict) or not isinstance(state, dict):
@@ -143,7 +157,9 @@ class RegisteredTask:
 
 def task_marker(data: Any) -> str:
     """Return the substring that identifies this task in encoded job data, or "" if `data` is not a task call."""
-    return f'"task":{dumps(data["task"])}' if isinstance(data, dict) and "task" in data else ""
+    if isinstance(data, dict) and "task" in data:
+        return '"task":' + dumps(data["task"])
+    return ""
 
 
 def raise_unknown_task(name: str, task: Mapping[str, RegisteredTask]) -> NoReturn:
@@ -165,6 +181,7 @@ def _check_arguments(name: str, work: Callable[..., Any], args: Any, kwargs: Map
 def _signature(work: Callable[..., Any]) -> inspect.Signature:
     """Return a task's signature. Raise `BadJob` if a parameter name clashes with an option of `later`."""
     found = signature(work)
-    if (taken := RESERVED_PARAMETERS & found.parameters.keys()) and not isinstance(work, type):
+    taken = RESERVED_PARAMETERS & found.parameters.keys()
+    if taken and not isinstance(work, type):
         raise BadJob(f"{work!r} has the parameter {min(taken)!r}, which is an option of later(). Rename it")
     return found

@@ -39,12 +39,12 @@ def worker_processes(
         command: takes `result_fd` and `crew`, and returns a command line that passes them to `work_as_child`.
         on_result: called in this process with each result of a child.
     """
-    with _result_pipe(on_result) if on_result else contextlib.nullcontext() as result_fd:
+    pipe = _result_pipe(on_result) if on_result else contextlib.nullcontext()
+    with pipe as result_fd:
         jobs.database.crew = crew = f"/{secrets.token_hex(4)}"
         describe_job = functools.partial(_describe_current_job, jobs)
-        children = WorkerProcesses(
-            command(result_fd, crew), count, grace, [result_fd] if result_fd else [], describe_job
-        )
+        pass_fds = [result_fd] if result_fd else []
+        children = WorkerProcesses(command(result_fd, crew), count, grace, pass_fds, describe_job)
         threading.Thread(target=_renew_child_leases, args=(jobs, queues, children), daemon=True).start()
         yield children
 
@@ -54,7 +54,8 @@ def _describe_current_job(jobs: Jobs, pid: int) -> str:
     with contextlib.suppress(ElectionError):  # this only adds detail to a log line
         for job in JobAdmin(jobs.database).held_by(pid):
             data = to_display_json(job.data)
-            return f" in job {job.id} ({data.get('task') if isinstance(data, dict) else job.queue})"
+            name = data.get("task") if isinstance(data, dict) else job.queue
+            return f" in job {job.id} ({name})"
     return ""
 
 

@@ -285,12 +285,16 @@ class Jobs:
         name = data.get("task") if isinstance(data, dict) else None
         if not isinstance(name, str):
             raise BadJob("This job is not a task call. Process it with Queue.claim()")
-        return self._tasks.get(name) or raise_unknown_task(name, self._tasks)
+        if name not in self._tasks:
+            raise_unknown_task(name, self._tasks)
+        return self._tasks[name]
 
     def __reduce__(self) -> tuple[Callable[[str, str], Any], tuple[str, str]]:
         """Pickle by name, like a function. Importing the module registers the tasks in the other process."""
         for module in tuple(sys.modules.values()):
-            for name, value in tuple(vars(module).items()) if isinstance(module, ModuleType) else ():
+            if not isinstance(module, ModuleType):
+                continue
+            for name, value in tuple(vars(module).items()):
                 if value is self:
                     return _imported, (module.__name__, name)
         raise TypeError("Jobs can be pickled only if it is a module-level variable, as in jobs = Jobs(url)")

@@ -109,7 +109,8 @@ class WorkerProcesses(LifeCycle):
                     self._timed_out = True
                 return
             log.warning("%s: starting another one", outcome)
-            failures = 0 if status == EXIT_TIMED_OUT or now() - started_at > STARTUP_SECONDS else failures + 1
+            started_successfully = status == EXIT_TIMED_OUT or now() - started_at > STARTUP_SECONDS
+            failures = 0 if started_successfully else failures + 1
             if failures > 1:
                 self._stop.wait(backoff(failures - 1, random.random(), first=0.2, longest=5.0))
 
@@ -133,8 +134,10 @@ class WorkerProcesses(LifeCycle):
         """Wait for a process to exit and return its status. If it failed, its process group is killed too."""
         if hasattr(os, "waitid"):  # Python 3.11 and 3.12 lack it on macOS
             os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
-        while (status := self._reap(child)) is None:
+        status = self._reap(child)
+        while status is None:
             time.sleep(EXIT_POLL_SECONDS)
+            status = self._reap(child)
         assert child.stdin
         child.stdin.close()
         if status == EXIT_TIMED_OUT and can_list_children():
@@ -146,9 +149,9 @@ class WorkerProcesses(LifeCycle):
     def _reap(self, child: subprocess.Popen[bytes]) -> int | None:
         """Return a process's exit status, or None if it is still running. Afterwards its pid may be reused."""
         with self._lock:  # keeps `_send` from signalling a reused pid
-            if (status := child.poll()) is None:
-                return None
-            self._children.remove(child)
+            status = child.poll()
+            if status is not None:
+                self._children.remove(child)
             return status
 
     def _kill_group(self, group: int, delay: float) -> None:

@@ -53,7 +53,7 @@ class ResultStore:
 
     def __init__(self, url: str) -> None:
         self._register = adapter_of(open_register(url))  # result names are unique, so they need no prefix
-        self._server("any")
+        self._server("any")  # validates the URL
 
     def _server(self, name: str) -> MemcachedRegister:
         server = self._register.shard(name)
@@ -143,7 +143,8 @@ class Receipt:
             StoreUnavailable: the database is still unreachable at the timeout, or reports a permanent error.
         """
         now = SystemClock().now
-        end = now() + (math.inf if timeout is None else total_seconds(timeout, "timeout", error=BadJob))
+        seconds = math.inf if timeout is None else total_seconds(timeout, "timeout", error=BadJob)
+        end = now() + seconds
         return retrying(
             SystemClock(),
             first=0.02,
@@ -163,10 +164,12 @@ class Receipt:
         state, text, error, _, queue = found
         if state == JobState.DEAD:
             raise NoResult(f"Job {self.id} is a dead letter: {error_summary(error or 'canceled')}")
-        if state < JobState.RUNNING and (begin := start_awaited_job.get(None)):
-            begin(self.id, queue)
+        start_job = start_awaited_job.get(None)
+        if start_job and state < JobState.RUNNING:
+            start_job(self.id, queue)
         if state != JobState.DONE:
-            raise TimeoutError(f"Job {self.id} is not done yet{f': {error_summary(error)}' if error else ''}")
+            detail = f": {error_summary(error)}" if error else ""
+            raise TimeoutError(f"Job {self.id} is not done yet{detail}")
         if error:
             raise NoResult(f"Job {self.id} is done, but {error}")
         result = None if text is None else loads(text)

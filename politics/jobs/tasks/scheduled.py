@@ -60,14 +60,16 @@ def put_once(database: Database, term: Term, call: object, put: Callable[[Connec
         raise BadJob("once= needs the term of a tick, from a Scheduler or a worker with a schedule")
     name = term.name
     tick = term.iteration
-    digest = hashlib.sha256(json.dumps(as_json(dumps(call)), sort_keys=True).encode()).hexdigest()
-    largest = case((ticks.c.tick < tick, tick), else_=ticks.c.tick)
-    last = database.upsert(database.insert(ticks).values(schedule=name, call="", tick=tick, job=0), tick=largest)
+    canonical_call = json.dumps(as_json(dumps(call)), sort_keys=True)
+    digest = hashlib.sha256(canonical_call.encode()).hexdigest()
+    header = database.insert(ticks).values(schedule=name, call="", tick=tick, job=0)
+    later_tick = case((ticks.c.tick < tick, tick), else_=ticks.c.tick)
+    write_header = database.upsert(header, tick=later_tick)
     in_schedule = ticks.c.schedule == name
 
     def put_in(connection: Connection) -> int:
         # Locks the header row, so other processes with the same schedule wait for our commit.
-        connection.execute(last)
+        connection.execute(write_header)
         latest = connection.execute(select(ticks.c.tick).where(in_schedule, ticks.c.call == "")).scalar()
         if latest != tick:
             raise StaleFence(name, tick, latest or 0)

@@ -58,9 +58,9 @@ def pack_objects(value: Any, classes: Mapping[str, type]) -> Any:
     name = type(value).__name__
     if classes.get(name) is not type(value):
         raise BadJob(f"Cannot serialize {name}. Annotate a parameter with it: def task(name: {name})")
-    return Fields(
-        name, pack_objects(parts, classes), {} if isinstance(value, enum.Enum) else extra_state(value, classes)
-    )
+    arguments = pack_objects(parts, classes)
+    state = {} if isinstance(value, enum.Enum) else extra_state(value, classes)
+    return Fields(name, arguments, state)
 
 
 def extra_state(instance: Any, classes: Mapping[str, type]) -> dict[str, Any]:
@@ -68,7 +68,8 @@ def extra_state(instance: Any, classes: Mapping[str, type]) -> dict[str, Any]:
 
     def pack(value: Any) -> Any:
         try:
-            dumps(packed := pack_objects(value, classes))
+            packed = pack_objects(value, classes)
+            dumps(packed)  # raises if it cannot be stored
         except (BadJob, TypeError, ValueError) as error:
             raise CannotTravel(str(error)) from None
         return packed
@@ -94,9 +95,12 @@ def restored(cls: type, fields: dict[str, Any], state: dict[str, Any], classes: 
 def unpack_objects(value: Any, classes: Mapping[str, type]) -> Any:
     """Reverse `pack_objects`. Raise `BadJob` for a class not in `classes`."""
     if isinstance(value, Fields):
-        if not (cls := classes.get(value.name)):
+        cls = classes.get(value.name)
+        if not cls:
             raise BadJob(f"No parameter of this task has the type {value.name}. Upgrade the worker")
         return restored(cls, unpack_objects(value.values, classes), unpack_objects(value.state, classes), classes)
     if isinstance(value, dict):
         return {key: unpack_objects(item, classes) for key, item in value.items()}
-    return [unpack_objects(item, classes) for item in value] if isinstance(value, list) else value
+    if isinstance(value, list):
+        return [unpack_objects(item, classes) for item in value]
+    return value

@@ -34,9 +34,12 @@ class CommandRecorder:
 
     def exited(self, status: int) -> None:
         """Record a command that exited with this status, or could not be started."""
-        stopped = status - 128 in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
-        outcome = DONE if status == 0 else INTERRUPTED if stopped else FAILED
-        self._record(outcome, f"exit status {status}" if status else None)
+        if status == 0:
+            self._record(DONE, None)
+            return
+        signum = status - 128  # a shell reports signal n as 128 + n
+        outcome = INTERRUPTED if signum in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM) else FAILED
+        self._record(outcome, f"exit status {status}")
 
     def stopped(self, time_limit: float | None) -> None:
         """Record a command that `politics lock` has stopped. Does nothing after `exited`."""
@@ -47,7 +50,8 @@ class CommandRecorder:
 
     def _record(self, outcome: str, error: str | None) -> None:
         if not self._recorded:
-            self._recorded, seconds = True, SystemClock().now() - self._started_at
+            seconds = SystemClock().now() - self._started_at
+            self._recorded = True
             run = local_run(self._started_ms, seconds, outcome, error=error, fence=self._term.fence)
             self._writer.add(self._name, run)
             self._writer.flush(self._name)

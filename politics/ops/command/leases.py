@@ -46,6 +46,11 @@ UtcOffset = Callable[[float], float]
 MAX_PERIOD_SECONDS = 28 * 86_400
 """Upper limit for `--once-per` and `--hold`. memcached expires a record 30 days after its last write."""
 
+_LOCK_KEYS = frozenset(
+    {LAST_SUCCESS_KEY, ON_TIME_KEY, LAST_HOLD_KEY, SHARERS_KEY, RESIGN_REQUESTED_KEY, CONTINUOUS_KEY}
+)
+"""The metadata keys that a plain lock may have."""
+
 
 def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
     """Return whether the record is a plain lock that has been unused for `seconds` and is safe to delete.
@@ -54,24 +59,24 @@ def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
     `--once-per` may still need. The next fencing token will start from the wall clock, so the old token must be well
     behind it, or tokens could go backwards.
     """
-    if (
-        record.note.keys()
-        - {LAST_SUCCESS_KEY, ON_TIME_KEY, LAST_HOLD_KEY, SHARERS_KEY, RESIGN_REQUESTED_KEY, CONTINUOUS_KEY}
-        or record.orders
-        or record.unknown
-    ):
+    other_metadata = record.note.keys() - _LOCK_KEYS
+    if other_metadata or record.orders or record.unknown:
         return False
     last_run_ms = max(inherited_metadata(record).values(), default=0)
-    return (
-        max(record.at_ms, record.fence) < wall_ms - 1000 * seconds and last_run_ms < wall_ms - 1000 * MAX_PERIOD_SECONDS
-    )
+    is_old = max(record.at_ms, record.fence) < wall_ms - 1000 * seconds
+    last_run_has_expired = last_run_ms < wall_ms - 1000 * MAX_PERIOD_SECONDS
+    return is_old and last_run_has_expired
 
 
 def last_run_metadata(record: Record | None) -> dict[str, Any]:
     """Return the last-run metadata that the next `politics lock` inherits from `record`."""
     metadata = inherited_metadata(record)
-    on_time = record.note.get(ON_TIME_KEY) if record and LAST_SUCCESS_KEY in metadata else None
-    return metadata | ({ON_TIME_KEY: on_time} if type(on_time) is int and 0 < on_time < 2**53 else {})
+    if record is None or LAST_SUCCESS_KEY not in metadata:
+        return metadata
+    on_time_ms = record.note.get(ON_TIME_KEY)
+    if type(on_time_ms) is int and 0 < on_time_ms < 2**53:  # a valid time, which a float holds exactly
+        return metadata | {ON_TIME_KEY: on_time_ms}
+    return metadata
 
 
 def _utc(_unix_time: float) -> float:
@@ -92,12 +97,16 @@ def ran_within(
     metadata = last_run_metadata(record)
     if LAST_SUCCESS_KEY not in metadata or once_per is None:
         return ""
-    age_ms = wall_ms - metadata[LAST_SUCCESS_KEY]
+    last_run_ms = metadata[LAST_SUCCESS_KEY]
+    age_ms = wall_ms - last_run_ms
     requested_ms = wall_ms - 1000 * waited
-    blocking_ms = _blocking_ms(metadata, once_per, metadata[LAST_SUCCESS_KEY], requested_ms, utc_offset)
-    if requested_ms - metadata[LAST_SUCCESS_KEY] >= blocking_ms or -age_ms >= 1000 * once_per * (1 - PERIOD_SLACK):
+    blocking_ms = _blocking_ms(metadata, once_per, last_run_ms, requested_ms, utc_offset)
+    is_long_ago = requested_ms - last_run_ms >= blocking_ms
+    is_far_ahead = last_run_ms - wall_ms >= 1000 * once_per * (1 - PERIOD_SLACK)
+    if is_long_ago or is_far_ahead:
         return ""
-    return f"{abs(age_ms) / 1000:.0f} s {'ago' if age_ms >= 0 else 'ahead of this clock'}"
+    direction = "ago" if age_ms >= 0 else "ahead of this clock"
+    return f"{abs(age_ms) / 1000:.0f} s {direction}"
 
 
 def held_since(
@@ -119,7 +128,9 @@ def held_since(
     period_ms = 1000 * (hold or 0.0)
     if once_per:
         period_ms = _blocking_ms(last_run_metadata(record), once_per, record.fence, requested_ms, utc_offset)
-    return (wall_ms - record.fence) / 1000 if requested_ms - record.fence >= period_ms else 0.0
+    if requested_ms - record.fence >= period_ms:
+        return (wall_ms - record.fence) / 1000
+    return 0.0
 
 
 def metadata_after_success(
@@ -138,15 +149,13 @@ def metadata_after_success(
         waited: How many seconds the process waited for the lock.
     """
     requested_ms = started_ms - round(1000 * waited)
-    if any(
-        abs(_period_offset(before.get(key), once_per, requested_ms)) <= ON_TIME_TOLERANCE
-        for key in (ON_TIME_KEY, LAST_SUCCESS_KEY)
-    ):
-        return {**before, LAST_SUCCESS_KEY: started_ms, ON_TIME_KEY: requested_ms}
-    early = -PERIOD_SLACK <= _period_offset(before.get(ON_TIME_KEY), once_per, requested_ms) < 0
-    return {key: value for key, value in before.items() if not (early and key == ON_TIME_KEY)} | {
-        LAST_SUCCESS_KEY: started_ms
-    }
+    after = {**before, LAST_SUCCESS_KEY: started_ms}
+    if any(_is_on_time(before.get(key), once_per, requested_ms) for key in (ON_TIME_KEY, LAST_SUCCESS_KEY)):
+        return after | {ON_TIME_KEY: requested_ms}
+    is_early = -PERIOD_SLACK <= _period_offset(before.get(ON_TIME_KEY), once_per, requested_ms) < 0
+    if is_early:
+        del after[ON_TIME_KEY]
+    return after
 
 
 def _blocking_ms(
@@ -157,12 +166,18 @@ def _blocking_ms(
     When DST moves the clocks forward, the gap between two cron starts shrinks by as much, and so does this time. It
     never drops below a tenth of the period, so the other hosts of the same cron start are still skipped.
     """
-    shift = max(
-        0.0, utc_offset(requested_ms / 1000) - utc_offset(min(started_ms, requested_ms) / 1000 - CATCH_UP_SECONDS)
-    )
+    offset_now = utc_offset(requested_ms / 1000)
+    offset_before = utc_offset(min(started_ms, requested_ms) / 1000 - CATCH_UP_SECONDS)
+    shift = max(0.0, offset_now - offset_before)
     usual = max(once_per * (1 - PERIOD_SLACK) - shift, once_per * PERIOD_SLACK)
-    on_time = abs(_period_offset(metadata.get(ON_TIME_KEY), once_per, requested_ms)) <= ON_TIME_TOLERANCE
-    return 1000 * (min(usual, once_per * LATE_RUN_FRACTION) if on_time else usual)
+    if _is_on_time(metadata.get(ON_TIME_KEY), once_per, requested_ms):
+        return 1000 * min(usual, once_per * LATE_RUN_FRACTION)
+    return 1000 * usual
+
+
+def _is_on_time(earlier: int | None, once_per: float, requested_ms: float) -> bool:
+    """Return whether a request comes a whole number of periods after `earlier`."""
+    return abs(_period_offset(earlier, once_per, requested_ms)) <= ON_TIME_TOLERANCE
 
 
 def _period_offset(earlier: int | None, once_per: float, requested_ms: float) -> float:
