@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from unittest.mock import patch
 
 from election import open_register
+from election.stores.redis.register import RedisRegister
 from politics import Scheduler
 from tests.bench import sized
 from tests.bench.election import Row, free
@@ -34,10 +35,12 @@ def rows() -> Iterator[Row]:
         for number in range(JOBS):
             jobs.cron(f"{due.second} {due.minute} {due.hour} * * *", name=f"job {number}")(work)
         free(register, *jobs.jobs)
-        with patch.object(register, "read_batch", wraps=register.read_batch) as read_batch, jobs:
+        # Patch the class, because the history is written through a copy of the register.
+        counting = patch.object(RedisRegister, "read_batch", autospec=True, side_effect=RedisRegister.read_batch)
+        with counting as read_batch, jobs:
             time.sleep(max(0.0, due.timestamp() - time.time() - 0.1))
             read_batch.reset_mock()
             until(lambda: len(done) == JOBS)
-    reads = sum(len(call.args[0]) for call in read_batch.call_args_list)
+    reads = sum(len(call.args[1]) for call in read_batch.call_args_list)
     figure = f"{reads} reads, all done after {max(done) - due.timestamp():.1f} s"
     yield f"{JOBS} jobs due together: reads, with history / runs", figure, f"{reads / JOBS:.1f}", "<= 3"

@@ -95,13 +95,14 @@ def redis_commands(url: str) -> int:
 def measure(url: str, servers: Sequence[Any]) -> Usage:
     """Return the usage per second."""
     with contextlib.ExitStack() as stack:
-        register = stack.enter_context(contextlib.closing(open_register(url)))
-        leases = [f"bench/{name}" for name in NAMES]
-        free(register, *leases)
         proxies = [stack.enter_context(CountingProxy(server.port)) for server in servers]
         proxied_url = url
         for proxy in proxies:
             proxied_url = proxied_url.replace(f":{proxy.target}", f":{proxy.port}")
+        # Through the proxies too, because all clients of a quorum must list the same addresses.
+        register = stack.enter_context(contextlib.closing(open_register(proxied_url)))
+        leases = [f"bench/{name}" for name in NAMES]
+        free(register, *leases)
         command = [sys.executable, "-m", __name__, proxied_url]
         process = stack.enter_context(
             subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT)
