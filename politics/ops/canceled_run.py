@@ -33,10 +33,11 @@ class CanceledRun:
         self._run = unfinished_run(record)
         self.was_asked = self._run is not None
         """Whether this command found a run to stop."""
-        if not self.was_asked and (job := read_abandoned(record.orders.get(ABANDONED))):
-            self._run = job.run
+        if not self.was_asked:
+            job = read_abandoned(record.orders.get(ABANDONED))
+            self._run = job.run if job else None
         self.exists = self._run is not None
-        """Whether it found that, or a job that has ignored an earlier command."""
+        """Whether it found a run to stop, or a job that has ignored an earlier command."""
         self.is_out_of_reach = False
         """Whether the job's leader was replaced after it had stopped responding. The store will never show its end."""
         self._leader: Record | None = None
@@ -62,7 +63,9 @@ class CanceledRun:
             if job:  # it was killed, which other hosts cannot see
                 remove_order(self._register, self._group, job)
             return True
-        return not (job or self.is_out_of_reach or unfinished_run(record) == self._run)
+        if job or self.is_out_of_reach:
+            return False
+        return unfinished_run(record) != self._run
 
     def wait(self, seconds: float) -> None:
         """Wait until `has_ended`.
@@ -79,6 +82,7 @@ class CanceledRun:
             clock.wait(threading.Event(), min(POLL_SECONDS, end - clock.now()))
 
     def _observe(self, record: Record) -> None:
+        """Track which leader runs the job, and whether it has stopped renewing or was replaced after that."""
         self._record = record
         if self._abandoned_job():  # its leader has responded after all
             self._is_leader_silent = False

@@ -20,7 +20,7 @@ def set_paused(register: Register, name: str, *, paused: bool) -> Iterator[tuple
         StoreUnavailable: the store is unreachable. The remaining jobs were not tried.
         BadRecord: the group's record is unreadable.
     """
-    commands = {PAUSED: paused or None}
+    commands = {PAUSED: paused or None}  # None removes the command
     jobs = scheduler_jobs(register, name)
     if not jobs:
         yield name, bool(send_commands(register, name, commands).get(PAUSED))
@@ -35,7 +35,8 @@ def set_paused(register: Register, name: str, *, paused: bool) -> Iterator[tuple
     if errors:
         missed = ", ".join([*errors][:MAX_NAMED_JOBS])
         first_error = next(iter(errors.values()))
+        verb = "paused" if paused else "resumed"
         raise CommandRejected(
-            f"{len(errors)} of the {len(jobs)} jobs of {name!r} could not be {'paused' if paused else 'resumed'} "
+            f"{len(errors)} of the {len(jobs)} jobs of {name!r} could not be {verb} "
             f"({missed}). Try again while the scheduler is running. {first_error}"
         ) from first_error

@@ -71,6 +71,7 @@ class TriggeredRun:
         self._register = register
         self._group = group
         self._id = trigger_id
+        """The trigger's id. For a group without a schedule it is an int: the number of the slot before the run."""
         self._backfill = backfill
         self._clock = SystemClock()
         self._triggered_at = self._clock.now()
@@ -114,21 +115,28 @@ class TriggeredRun:
             StoreUnavailable: the store is unreachable.
         """
         if self._result is None:
-            record = look(self._register, self._group)
-            if record and isinstance(self._id, int) and (slot := slots.read_note(record.note, 0.0, math.inf)):
-                self._result = self._check_slot(record, slot, self._id)
-            elif record and (tick := ticks.read_note(record.note)):
-                self._result = self._check_tick(record, tick)
-            else:
-                self._result = self._unknown(LOST_TRIGGER)
+            self._result = self._check_record(look(self._register, self._group))
         return self._result
+
+    def _check_record(self, record: Record | None) -> TriggerResult | None:
+        """Update `progress`, and return the result if the run has ended. The other `_check` methods do the same."""
+        if not record:
+            return self._unknown(LOST_TRIGGER)
+        if isinstance(self._id, int):
+            slot = slots.read_note(record.note, 0.0, math.inf)
+            if slot:
+                return self._check_slot(record, slot, self._id)
+        tick = ticks.read_note(record.note)
+        if tick:
+            return self._check_tick(record, tick)
+        return self._unknown(LOST_TRIGGER)
 
     def _check_slot(self, record: Record, slot: slots.Slot, previous: int) -> TriggerResult | None:
         if slot.number <= previous:
             return self._check_pending(record) if TRIGGER in record.orders else self._unknown(LOST_TRIGGER)
         if self._run is None:  # slots that passed without a leader leave a gap in the numbers
-            later = [run.iteration or 0 for run in self._history() if run.outcome != SKIPPED]
-            self._run = min(number for number in [*later, slot.number] if number > previous)
+            finished = [run.iteration or 0 for run in self._history() if run.outcome != SKIPPED]
+            self._run = min(number for number in [*finished, slot.number] if number > previous)
         if slot.number != self._run:
             return self._check_history()
         if not slot.done:
@@ -137,12 +145,15 @@ class TriggeredRun:
         elif slot.failures.count:
             work = ticks.FAILED
         else:  # a slot that was given up or canceled is done too, but records no new success
-            is_unchanged = slot.succeeded == self._earlier_success and slot.succeeded
-            work = ticks.INTERRUPTED if is_unchanged or cancels(record.orders.get(CANCEL), slot.number) else ticks.RAN
+            has_old_success = bool(slot.succeeded) and slot.succeeded == self._earlier_success
+            was_interrupted = has_old_success or cancels(record.orders.get(CANCEL), slot.number)
+            work = ticks.INTERRUPTED if was_interrupted else ticks.RAN
         return self._check_current(record, f"iteration {slot.number}", work, slot.attempts.retry_ms)
 
     def _check_tick(self, record: Record, tick: ticks.Tick) -> TriggerResult | None:
-        if self._run is None and tick.trigger == self._id and tick.backfill == self._backfill and tick.at % 1000:
+        has_our_trigger = tick.trigger == self._id and tick.backfill == self._backfill
+        looks_triggered = tick.at % 1000 != 0  # a triggered run is never on a whole second
+        if self._run is None and has_our_trigger and looks_triggered:
             # Later ticks keep the trigger's id, and ticks of a short interval are not whole seconds either.
             earlier = self._own_runs()
             if not earlier or earlier[0].iteration == tick.term_tick:
@@ -150,18 +161,24 @@ class TriggeredRun:
         if tick.at == self._run:
             label = f"tick {format_instant(tick.term_tick)}"
             return self._check_current(record, label, tick.work, tick.attempts.retry_ms)
-        other, backfill = read_tick_trigger(record.orders.get(TRIGGER))
-        if self.has_started or tick.trigger == self._id or (other != self._id and self._own_runs()):
+
+        # The record shows another run, so ours has ended, is still pending, or was lost or replaced.
+        stored_id, stored_backfill = read_tick_trigger(record.orders.get(TRIGGER))
+        if self.has_started or tick.trigger == self._id:
             return self._check_history()
-        if not other:
+        if stored_id != self._id and self._own_runs():
+            return self._check_history()
+        if not stored_id:
             return self._unknown(LOST_TRIGGER)
-        if other == self._id:
-            return self._check_pending(record, self._group[: tick.owner] if tick.owner < len(self._group) else "")
-        if self._backfill is not None or backfill is not None:
+        if stored_id == self._id:
+            # `owner` is the length of the scheduler's name, with which the names of its jobs start.
+            scheduler = self._group[: tick.owner] if tick.owner < len(self._group) else ""
+            return self._check_pending(record, scheduler)
+        if self._backfill is not None or stored_backfill is not None:
             self._recorded = TriggerResult(UNKNOWN, REPLACED_TRIGGER)
             return self._check_history()
         self.progress = "another trigger was sent since: the job runs once for both"
-        self._id = other
+        self._id = stored_id
         return None
 
     def _check_pending(self, record: Record, scheduler: str = "") -> TriggerResult | None:
@@ -194,14 +211,18 @@ class TriggeredRun:
         self.has_started = True
         self._history_due_at = min(self._history_due_at, self._clock.now() + HISTORY_LAG_SECONDS)
         last = next(iter(self._own_runs()), None)
-        is_last = last and (last.outcome in (DONE, self._recorded.outcome) or last.error == CANCELED)
-        if not is_last and self._clock.now() < self._history_due_at:
+        is_final = last is not None and self._is_final_attempt(last)
+        if not is_final and self._clock.now() < self._history_due_at:
             return None
-        if last and (is_last or self._recorded.outcome == UNKNOWN):
+        if last and (is_final or self._recorded.outcome == UNKNOWN):
             self.progress = _describe_ending(last)
             return TriggerResult(last.outcome, last.error)
         self.progress = self._recorded.error or f"The run has ended: {self._recorded.outcome}"
         return self._recorded
+
+    def _is_final_attempt(self, attempt: RunRecord) -> bool:
+        """Return whether an attempt has succeeded, was canceled, or has the outcome that the record showed."""
+        return attempt.outcome in (DONE, self._recorded.outcome) or attempt.error == CANCELED
 
     def _own_runs(self) -> list[RunRecord]:
         """Return the attempts of this run that are in the history, newest first."""
@@ -209,12 +230,14 @@ class TriggeredRun:
         runs = [run for run in history if run.outcome != SKIPPED]
         if isinstance(self._id, int):
             return [run for run in runs if run.iteration == self._run]
-        since = [run for run in runs if run._trigger == self._id]
-        if not since:  # an older leader does not store the id
+        since_trigger = [run for run in runs if run._trigger == self._id]  # later ticks keep the id
+        if not since_trigger:  # an older leader does not store the id
             return [run for run in runs if self._run is not None and run.iteration == self._run]
-        if len(history) == MAX_RUNS and since[-1] is runs[-1] and self._run != since[-1].iteration:
-            return []  # later runs may have pushed it out
-        return [run for run in since if run.iteration == since[-1].iteration]
+        oldest = since_trigger[-1]
+        is_at_history_limit = len(history) == MAX_RUNS and oldest is runs[-1]
+        if is_at_history_limit and self._run != oldest.iteration:
+            return []  # later runs may have pushed ours out
+        return [run for run in since_trigger if run.iteration == oldest.iteration]
 
     def _history(self) -> list[RunRecord]:
         return read_history(self._register, self._group)

@@ -51,6 +51,7 @@ class Actions:
     def _do_on_queue(self, admin: JobAdmin, action: str, queue: str) -> str:
         if action == "retry jobs":
             count = sum(admin.retry_dead(queue))
-            return f"Requeued {count} job{'' if count == 1 else 's'}."
-        admin.pause(queue, action == "pause jobs")
-        return "Paused. Workers will not start jobs from this queue." if action == "pause jobs" else "Resumed."
+            return "Requeued 1 job." if count == 1 else f"Requeued {count} jobs."
+        paused = action == "pause jobs"
+        admin.pause(queue, paused)
+        return "Paused. Workers will not start jobs from this queue." if paused else "Resumed."

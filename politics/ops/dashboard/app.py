@@ -105,7 +105,8 @@ class Dashboard:
         try:
             runs = await run_in_threadpool(read_history, self._register, name) if self._register else []
         except ElectionError as exc:
-            return JSONResponse({"said": str(exc)}, 400 if isinstance(exc, BadPolicy) else 503)
+            status = 400 if isinstance(exc, BadPolicy) else 503
+            return JSONResponse({"said": str(exc)}, status)
         return JSONResponse([run.to_json() for run in runs])
 
     async def _act(self, request: Request) -> JSONResponse:

@@ -31,7 +31,10 @@ HEADERS = {
 
 
 class _Connection(H11Protocol):
-    """A connection that evicts the oldest one when the limit is exceeded."""
+    """A connection that evicts the oldest one when the limit is exceeded.
+
+    uvicorn's own `limit_concurrency` rejects the newest instead. `connections` is its set of all open connections.
+    """
 
     opened_at = 0.0
 
@@ -56,7 +59,8 @@ def serving(dashboard: Dashboard, host: str, port: int) -> Iterator[int]:
     Raises:
         OSError: The address cannot be bound.
     """
-    listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    listener = socket.create_server((host, port), family=family)
     config = uvicorn.Config(
         dashboard.app,
         http=_Connection,
@@ -78,5 +82,6 @@ def serving(dashboard: Dashboard, host: str, port: int) -> Iterator[int]:
     try:
         yield listener.getsockname()[1]
     finally:
-        dashboard.closing = server.should_exit = True
+        dashboard.closing = True
+        server.should_exit = True
         thread.join(SHUTDOWN_TIMEOUT_SECONDS)

@@ -42,6 +42,11 @@ MIN_POLL_SECONDS = 0.2
 MAX_POLL_SECONDS = 30.0
 """The upper limit when the job database is slow."""
 MAX_DEAD_LETTERS = 20
+_MAX_ERROR_LENGTH = 200
+_POLLS_PER_LEASE = 4
+"""`History` needs this many to tell a handover from a failover."""
+_JOB_BACKOFF_FACTOR = 20
+"""Counting millions of jobs is expensive, so the next poll waits this many times as long as the last one took."""
 
 now = SystemClock().now
 
@@ -78,21 +83,20 @@ class _Members:
 
     def __init__(self, stack: contextlib.ExitStack, register: Register) -> None:
         self.error = ""
-        self._discover: Callable[[], list[Peer]] = list
-        self._attempted_at: float | None = -MULTICAST_RETRY_SECONDS
+        self._discover: Callable[[], list[Peer]] | None = None  # None until listening has started
+        self._attempted_at = -MULTICAST_RETRY_SECONDS
         self._stack = stack
         self._register = register
 
     def __call__(self) -> list[Peer]:
-        if self._attempted_at is not None and now() - self._attempted_at >= MULTICAST_RETRY_SECONDS:
+        if self._discover is None and now() - self._attempted_at >= MULTICAST_RETRY_SECONDS:
             self._attempted_at = now()
             try:
                 self._discover = self._stack.enter_context(listening(self._register))
-                self._attempted_at = None
                 self.error = ""
             except MulticastUnavailable as exc:
                 self.error = f"Members cannot be discovered: {exc}"
-        return self._discover()
+        return [] if self._discover is None else self._discover()
 
 
 def group_poller(
@@ -118,19 +122,19 @@ def group_poller(
     """
     members = _Members(stack, register)
     history = History()
-    rows = GroupPoller(register, where, names, members)
+    poller = GroupPoller(register, where, names, members)
     write_errors = WriteErrors(reopen)
     is_memcached = "memcached" in address_of(register).partition(":")[0]  # also with TLS, or as a quorum
 
     def poll() -> float:
-        found = rows.recent_runs.add_to(rows.poll())
+        rows = poller.recent_runs.add_to(poller.poll())
         if is_memcached:
-            found = write_errors.add_to(found)
-        history.update(found, rows.now)
-        error = "" if store_errors(found) else rows.omissions.error  # an outage is listed as an incident
-        hints = [hint for hint in (members.error, rows.omissions.hint, error) if hint]
-        parts.publish("store", {**history.to_json(rows.now), "where": where, "hints": hints}, time.time())
-        return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / 4))
+            rows = write_errors.add_to(rows)
+        history.update(rows, poller.now)
+        error = "" if store_errors(rows) else poller.omissions.error  # an outage is listed as an incident
+        hints = [hint for hint in (members.error, poller.omissions.hint, error) if hint]
+        parts.publish("store", {**history.to_json(poller.now), "where": where, "hints": hints}, time.time())
+        return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / _POLLS_PER_LEASE))
 
     return poll
 
@@ -153,7 +157,9 @@ def service_poller(parts: PageParts, stack: contextlib.ExitStack, register: Regi
                 found += map(describe_service, registry.providers(loans=True))
             except MulticastUnavailable as exc:
                 hints.append(f"Services cannot be discovered: {exc}")
-        parts.publish("network", {"services": found, "hints": [] if found else hints}, time.time())
+        if found:
+            hints = []
+        parts.publish("network", {"services": found, "hints": hints}, time.time())
         return POLL_SECONDS
 
     return poll
@@ -174,40 +180,41 @@ def job_poller(parts: PageParts, admin: JobAdmin) -> Poller:
         wall = time.time()
         try:
             found = admin.stats()
-            dead = (
-                admin.list(None, [JobState.DEAD], MAX_DEAD_LETTERS, latest=True)
-                if any(entry.dead for entry in found)
-                else []
-            )
+            has_dead = any(entry.dead for entry in found)
+            dead = admin.list(None, [JobState.DEAD], MAX_DEAD_LETTERS, latest=True) if has_dead else []
         except ElectionError as exc:
             incidents.update("", {"database": (None, f"The job queues cannot be read: {exc}")}, wall)
         else:
             incidents.update("", {}, wall)
             for entry in found:
                 incidents.update(entry.queue, dict(_queue_problems(entry)), wall)
-            # Publish the oldest job's enqueue time, not its age, so that the part does not change on every poll.
-            queues = [
-                {**entry._asdict(), "oldest": None if entry.oldest is None else round(wall - entry.oldest)}
-                for entry in found
-            ]
+            queues = [_queue_json(entry, wall) for entry in found]
             letters = [
                 {
                     "job": entry.id,
                     "queue": entry.queue,
                     "ended": entry.ended_at,
-                    "error": error_summary(entry.error or "")[:200],
+                    "error": error_summary(entry.error or "")[:_MAX_ERROR_LENGTH],
                 }
                 for entry in dead
             ]
         parts.publish("jobs", {"queues": queues, "letters": letters, **incidents.to_json(wall)}, time.time())
-        # Counting millions of jobs is expensive.
-        return min(MAX_POLL_SECONDS, max(POLL_SECONDS, 20 * (now() - started)))
+        backoff = _JOB_BACKOFF_FACTOR * (now() - started)
+        return min(MAX_POLL_SECONDS, max(POLL_SECONDS, backoff))
 
     return poll
 
 
+def _queue_json(queue: QueueStats, wall: float) -> dict[str, Any]:
+    # Publish the oldest job's enqueue time, not its age, so that the part does not change on every poll.
+    oldest = None if queue.oldest is None else round(wall - queue.oldest)
+    return {**queue._asdict(), "oldest": oldest}
+
+
 def _queue_problems(queue: QueueStats) -> Iterator[tuple[str, tuple[None, str]]]:
+    """Yield the items of `incidents.Problems` for a queue. Their start times are unknown."""
     if queue.dead:
-        yield "dead", (None, f"{queue.dead} job{'s' if queue.dead > 1 else ''} failed permanently.")
+        noun = "jobs" if queue.dead > 1 else "job"
+        yield "dead", (None, f"{queue.dead} {noun} failed permanently.")
     if queue.paused:
         yield "paused", (None, "Paused: no jobs are started.")

@@ -81,7 +81,8 @@ def check_clocks(skews: Sequence[ClockSkew]) -> Iterator[Finding]:
         size = abs(skew.ahead)
         if size < SKEW_THRESHOLD_SECONDS:
             continue
-        text = f"leader {skew.leader} is {size:.0f} s {'ahead of' if skew.ahead > 0 else 'behind'} this host"
+        direction = "ahead of" if skew.ahead > 0 else "behind"
+        text = f"leader {skew.leader} is {size:.0f} s {direction} this host"
         if skew.scheduled and size > ticks.DOUBT_MS / 1000:
             text += ": ticks run at the wrong time, and may run twice without a warning if the record is lost"
             yield danger(subject, text, "run NTP on both hosts")

@@ -2,6 +2,7 @@
 
 import enum
 import re
+import stat
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,6 +18,8 @@ NETWORK_FILESYSTEMS = {
     "gfs2", "glusterfs", "gpfs", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2", "smb3", "smbfs", "virtiofs", "vboxsf",
     "webdav",
 }  # fmt: skip
+_MIN_ROUND_TRIPS_PER_LEASE = 30
+"""A store is slow if fewer requests than this fit into one lease."""
 
 
 class Level(enum.StrEnum):
@@ -56,14 +59,17 @@ def danger(subject: str, text: str, remedy: str) -> Finding:
 
 def abbreviate(names: Sequence[str], limit: int = MAX_LISTED_NAMES, rest: str = "more") -> str:
     """List the first `limit` names, and count the others."""
-    return ", ".join(names[:limit]) + (f" and {len(names) - limit} {rest}" if len(names) > limit else "")
+    listed = ", ".join(names[:limit])
+    if len(names) > limit:
+        return f"{listed} and {len(names) - limit} {rest}"
+    return listed
 
 
 def check_latency(subject: str, action: str, round_trips: Sequence[float], ttl: float) -> Finding:
     """Return the finding about the times in seconds that `action` took, for leases of `ttl` seconds."""
     median = statistics.median(round_trips)
     text = f"{action} in {median * 1000:.2f} ms (median of {len(round_trips)})"
-    if median > ttl / 30:
+    if median > ttl / _MIN_ROUND_TRIPS_PER_LEASE:
         return advice(subject, f"{text}, which is slow for a {ttl:g} s lease", "use a closer server or a longer lease")
     return fine(subject, text)
 
@@ -83,23 +89,24 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
     for peer in peers:
         groups.setdefault(peer.group, []).append(peer)
     listed = abbreviate([f"{group} ({len(members)})" for group, members in sorted(groups.items())], rest="more groups")
-    yield fine("peers", f"{len(peers)} discovered: {listed}" if peers else "no workers discovered")
-    elsewhere: dict[str, list[str]] = {}
+    summary = f"{len(peers)} discovered: {listed}" if peers else "no workers discovered"
+    yield fine("peers", summary)
+    elsewhere: dict[str, list[str]] = {}  # the groups that use another store than ours, by store
     for group, members in sorted(groups.items()):
         yield from _check_timing(group, members)
-        named = sorted(distinct_stores(members))
-        if len(named) > 1:
-            places = "; ".join(f"{store}: {_processes_using(members, store)}" for store in named)
+        stores = sorted(distinct_stores(members))
+        if len(stores) > 1:
+            places = "; ".join(f"{store}: {_processes_using(members, store)}" for store in stores)
             yield danger(
                 f"peers of {group}",
-                f"use {len(named)} stores, each with its own leader (split brain): {places}",
+                f"use {len(stores)} stores, each with its own leader (split brain): {places}",
                 _split_remedy(members),
             )
         elif rivals := rivals_among(members):
             text = f"use separate stores, each with its own leader (split brain): {_processes(rivals)}"
             yield danger(f"peers of {group}", text, _split_remedy(members))
-        elif named and ours.get(group, named[0]) != named[0]:
-            elsewhere.setdefault(named[0], []).append(group)
+        elif stores and group in ours and ours[group] != stores[0]:
+            elsewhere.setdefault(stores[0], []).append(group)
     for store, found in elsewhere.items():
         members = [peer for group in found for peer in groups[group]]
         yield advice(
@@ -206,15 +213,17 @@ def check_sqlite_file(file: SQLiteMeasurements, ttl: float) -> Iterator[Finding]
 
 def _check_permissions(file: SQLiteMeasurements, subject: str) -> Iterator[Finding]:
     """Yield a finding if other users have too much access. A sticky bit protects the files in a directory."""
-    if file.mode & 0o002 or (file.folder_mode & 0o002 and not file.folder_mode & 0o1000):
+    anyone_can_write = file.mode & stat.S_IWOTH
+    anyone_can_replace = file.folder_mode & stat.S_IWOTH and not file.folder_mode & stat.S_ISVTX
+    if anyone_can_write or anyone_can_replace:
         yield danger(
             subject,
             f"or its directory is world-writable ({file.mode:04o} in {file.folder_mode:04o}), so any user can "
             "revoke or take a lease",
             "chmod 600 the file and its -wal and -shm files, and chmod 700 its directory",
         )
-    elif file.mode & 0o077:
-        what = "written" if file.mode & 0o022 else "read"
+    elif file.mode & (stat.S_IRWXG | stat.S_IRWXO):
+        what = "written" if file.mode & (stat.S_IWGRP | stat.S_IWOTH) else "read"
         yield advice(
             subject,
             f"can be {what} by other users ({file.mode:04o}): any reader can lock the file and block elections",

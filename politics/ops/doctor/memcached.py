@@ -17,6 +17,9 @@ BYPASS_PROXY_REMEDY = "connect to memcached directly: a proxy or load balancer m
 REFUSAL_REMEDY = "correct the URL or the server. No leader can be elected until then"
 # The `stats` counters that increase when an item is dropped, apart from flushes.
 DROP_COUNTERS = ("evictions", "store_no_memory", "store_too_large", "slab_reassign_busy_deletes")
+_NEARLY_FULL_FRACTION = 0.8
+_START_TIME_TOLERANCE_SECONDS = 2
+_MAX_WALL_CLOCK_SKEW_SECONDS = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +93,8 @@ def check_memcached_server(server: MemcachedServer, ttl: float, standalone: bool
         if server.stats:
             yield from _check_memory(server, subject)
     if standalone:  # a quorum does not rely on a server's loss counters or uptime
-        yield from _check_losses(server, ttl, subject) if server.stats else ()
+        if server.stats:
+            yield from _check_losses(server, ttl, subject)
         yield from _check_clock(server, subject)
 
 
@@ -121,12 +125,14 @@ def _timeout_remedy(server: MemcachedServer) -> str:
 
 def _check_identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     number = re.match(r"(\d+)\.(\d+)\.(\d+)", server.version)
-    if not number or not {"pid", "uptime", "curr_items", "cmd_flush"} <= server.stats.keys():
+    has_usual_stats = {"pid", "uptime", "curr_items", "cmd_flush"} <= server.stats.keys()
+    process_count = _count_processes(server.processes)
+    if not number or not has_usual_stats:
         yield danger(subject, f"is not memcached: it identifies as {server.version!r}", BYPASS_PROXY_REMEDY)
     elif server.settings.get("proxy_enabled", "no") not in ("no", "0"):
         yield advice(subject, "runs as a proxy, so each first election waits one lease", BYPASS_PROXY_REMEDY)
-    elif (several := _count_processes(server.processes)) > 1:
-        yield danger(subject, f"is {several} different servers behind one address", BYPASS_PROXY_REMEDY)
+    elif process_count > 1:
+        yield danger(subject, f"is {process_count} different servers behind one address", BYPASS_PROXY_REMEDY)
     elif tuple(map(int, number.groups())) < MIN_VERSION:
         yield danger(subject, f"is version {server.version}", "use 1.4 or later")
     elif server.refusal and not server.commands:
@@ -154,20 +160,26 @@ def _check_commands(server: MemcachedServer, subject: str) -> Iterator[Finding]:
 
 def _count_processes(processes: tuple[tuple[str, int], ...]) -> int:
     """Count distinct processes. Start times are rounded to seconds, so they may differ slightly."""
-    pairs = itertools.pairwise(sorted(processes))
-    return 1 + sum(pid != other or other_start > start + 2 for (pid, start), (other, other_start) in pairs)
+    count = 1
+    for (pid, start), (next_pid, next_start) in itertools.pairwise(sorted(processes)):
+        if next_pid != pid or next_start > start + _START_TIME_TOLERANCE_SECONDS:
+            count += 1
+    return count
 
 
 def _check_memory(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     used = server.stat("bytes")
     limit = server.stat("limit_maxbytes")
-    items = f"politics items: {'unknown' if server.ours is None else server.ours}"
+    items = "politics items: unknown" if server.ours is None else f"politics items: {server.ours}"
     full = f"{used / limit:.0%} of its memory is used" if limit else "its memory has no limit"
-    if limit and used > 0.8 * limit and server.settings.get("evictions") == "off":
+    is_nearly_full = limit > 0 and used > _NEARLY_FULL_FRACTION * limit
+    is_nearly_all_assigned = limit > 0 and server.slab_bytes > _NEARLY_FULL_FRACTION * limit
+    never_evicts = server.settings.get("evictions") == "off"
+    if is_nearly_full and never_evicts:
         yield advice(subject, f"{full}, and renewals fail once it is full; {items}", "give it more memory (-m)")
-    elif limit and used > 0.8 * limit and not server.stat("evictions"):
+    elif is_nearly_full and not server.stat("evictions"):
         yield advice(subject, f"{full}, and it evicts items once it is full; {items}", "give it more memory (-m)")
-    elif limit and server.slab_bytes > 0.8 * limit and server.settings.get("evictions") == "off":
+    elif is_nearly_all_assigned and never_evicts:
         yield advice(
             subject,
             f"{full}, but {min(server.slab_bytes / limit, 1):.0%} is assigned to slab classes, and renewals fail once "
@@ -218,20 +230,23 @@ def _check_clock(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     if len(server.ticks) > 1:
         slowest, fastest = clock_rate_bounds(server.ticks[0], server.ticks[-1])
         rates = list(itertools.starmap(clock_rate_bounds, itertools.pairwise(server.ticks)))
-        if all(low > 1 + TICK_TOLERANCE for low, _ in rates) or all(high < 1 - TICK_TOLERANCE for _, high in rates):
+        is_always_fast = all(low > 1 + TICK_TOLERANCE for low, _ in rates)
+        is_always_slow = all(high < 1 - TICK_TOLERANCE for _, high in rates)
+        error = max(abs(slowest - 1), abs(fastest - 1))
+        if is_always_fast or is_always_slow:
             yield danger(
                 subject,
                 f"its clock runs at {slowest:.3f} to {fastest:.3f} times the local rate (limit: {MAX_DRIFT:.0%})",
                 "check the clocks of both hosts",
             )
-        elif (error := max(abs(slowest - 1), abs(fastest - 1))) <= TICK_TOLERANCE:
+        elif error <= TICK_TOLERANCE:
             yield fine(subject, f"its clock runs at the local rate, within {error:.1%} (measurement error)")
         else:
             measured = f"{slowest:.2f} to {fastest:.2f} times the local rate"
             yield advice(subject, f"the measurement of its clock is inconclusive ({measured})", REMEASURE_REMEDY)
     elif server.stats:
         yield advice(subject, "its clock rate could not be measured", REMEASURE_REMEDY)
-    if abs(server.behind) > 60:
+    if abs(server.behind) > _MAX_WALL_CLOCK_SKEW_SECONDS:
         yield advice(
             subject,
             f"its wall clock and this host's differ by {format_duration(abs(server.behind))}",
@@ -242,4 +257,6 @@ def _check_clock(server: MemcachedServer, subject: str) -> Iterator[Finding]:
 def clock_rate_bounds(first: ClockTick, last: ClockTick) -> tuple[float, float]:
     """Return lower and upper bounds for the server's clock rate relative to the local clock."""
     seconds = last.second - first.second
-    return seconds / (last.before - first.after), seconds / max(last.after - first.before, 1e-9)
+    longest_elapsed = last.before - first.after
+    shortest_elapsed = max(last.after - first.before, 1e-9)  # the two ticks' windows may overlap
+    return seconds / longest_elapsed, seconds / shortest_elapsed

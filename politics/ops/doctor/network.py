@@ -54,8 +54,11 @@ def count_hosts(senders: Iterable[tuple[str, Collection[str]]]) -> int:
     may announce only some of its host's addresses.
     """
     distinct = {(name, frozenset(addresses)) for name, addresses in senders}
-    partial = {(name, some) for name, some in distinct for other, more in distinct if name == other and some < more}
-    return len(distinct - partial)
+
+    def is_partial(name: str, addresses: frozenset[str]) -> bool:
+        return any(name == other_name and addresses < other_addresses for other_name, other_addresses in distinct)
+
+    return len([sender for sender in distinct if not is_partial(*sender)])
 
 
 def check_network(network: HostNetwork) -> Iterator[Finding]:
@@ -122,14 +125,13 @@ def _check_multicast(network: HostNetwork) -> Iterator[Finding]:
     elif working:
         text = "" if loopback_only else "; no other host was discovered over mDNS (most clouds block multicast)"
         yield fine("multicast", f"works within this host on {_abbreviate(working)}{text}")
-    if broken or not (working or loopback_only):
-        yield advice(
-            "multicast",
-            f"does not work on {_abbreviate(broken)}" if broken else "no interface is up and supports multicast",
-            (MACOS_PERMISSION_REMEDY if network.asks_for_permission else "")
-            + "allow UDP port 5353 to 224.0.0.251 and ff02::fb. Leases do not need multicast: "
-            + STORE_FALLBACK,
-        )
+    remedy = f"allow UDP port 5353 to 224.0.0.251 and ff02::fb. Leases do not need multicast: {STORE_FALLBACK}"
+    if network.asks_for_permission:
+        remedy = MACOS_PERMISSION_REMEDY + remedy
+    if broken:
+        yield advice("multicast", f"does not work on {_abbreviate(broken)}", remedy)
+    elif not working and not loopback_only:
+        yield advice("multicast", "no interface is up and supports multicast", remedy)
 
 
 def _count_hosts(number: int) -> str:

@@ -23,7 +23,8 @@ BRIDGE_NETWORKS = ip_network("172.16.0.0/12"), ip_network("10.88.0.0/15")
 """The default bridge networks of Docker and Podman."""
 PROBE_TIMEOUT_SECONDS = 0.2
 """The total time to wait for our own datagrams."""
-_GET_FLAGS, _MULTICAST = 0x8913, 0x1000  # Linux's SIOCGIFFLAGS and IFF_MULTICAST
+_GET_FLAGS = 0x8913  # Linux's SIOCGIFFLAGS
+_MULTICAST = 0x1000  # Linux's IFF_MULTICAST
 
 now = SystemClock().now
 
@@ -41,7 +42,8 @@ def measure_network(store: str = "", others: int = 0, store_only: int = 0, *, se
     all_interfaces = list[Interface]()
     with contextlib.suppress(OSError, ImportError):  # a service manager may forbid this
         all_interfaces = interfaces()
-    used = select_links(interfaces(chosen) if all_interfaces and chosen else all_interfaces, chosen=chosen is not None)
+    candidates = interfaces(chosen) if all_interfaces and chosen else all_interfaces
+    used = select_links(candidates, chosen=chosen is not None)
     if chosen is None:
         used = [wire for wire in used if not wire.is_loopback]
     hosts = advertised_hosts(chosen, store_hosts(store))
@@ -82,7 +84,8 @@ def _probe_multicast(used: Iterable[MdnsLink]) -> dict[str, bool]:
         waiting = [(wire.name, _send(wire, stack)) for wire in used]
         end = now() + PROBE_TIMEOUT_SECONDS
         for name, sent in waiting:
-            results[name] = results.get(name, False) or (sent is not None and _arrives(*sent, end - now()))
+            if not results.get(name):  # one IP version that works is enough
+                results[name] = sent is not None and _arrives(*sent, end - now())
     return results
 
 
@@ -91,8 +94,9 @@ def _send(wire: MdnsLink, stack: contextlib.ExitStack) -> tuple[socket.socket, b
     message = secrets.token_bytes(8)
     group = PROBE_GROUPS[wire.version]
     is_ipv4 = wire.version == 4
+    family = socket.AF_INET if is_ipv4 else socket.AF_INET6
     try:
-        sock = stack.enter_context(socket.socket(socket.AF_INET if is_ipv4 else socket.AF_INET6, socket.SOCK_DGRAM))
+        sock = stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))
         if not (wire.is_loopback or _supports_multicast(wire.name, sock)):
             return None
         sock.bind(("", 0))
@@ -125,5 +129,7 @@ def _supports_multicast(interface: str, sock: socket.socket) -> bool:
         return True
     import fcntl
 
+    # A `struct ifreq` has 16 bytes for the zero-terminated name. The kernel writes the flags after them.
     response = fcntl.ioctl(sock, _GET_FLAGS, struct.pack("16s16x", interface.encode()[:15]))
-    return bool(struct.unpack_from("H", response, 16)[0] & _MULTICAST)
+    (flags,) = struct.unpack_from("H", response, 16)
+    return bool(flags & _MULTICAST)

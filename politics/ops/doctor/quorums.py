@@ -44,20 +44,17 @@ class Quorum:
 def participation_by_server(snapshots: Sequence[Response], configuration: str) -> list[Participation]:
     """Return each server's participation in one key, relative to the value that the majority chose."""
     state = evaluate(snapshots, configuration)
-    return [
-        _participation(state.cells if isinstance(state, Choice) else {}, state, *entry)
-        for entry in enumerate(snapshots)
-    ]
+    choice = state if isinstance(state, Choice) else None
+    return [_participation(choice, number, snapshot) for number, snapshot in enumerate(snapshots)]
 
 
-def _participation(members: Mapping[int, Snapshot], state: object, number: int, snapshot: Response) -> Participation:
+def _participation(choice: Choice | None, number: int, snapshot: Response) -> Participation:
     if not isinstance(snapshot, Snapshot):
         return Participation.UNREACHABLE
     cell = snapshot.cell
-    if cell is None or number not in members:
+    if cell is None or choice is None or number not in choice.cells:
         return Participation.FORGETFUL
-    synced = isinstance(state, Choice) and cell.accepted == state.ballot
-    return Participation.SYNCED if synced else Participation.BEHIND
+    return Participation.SYNCED if cell.accepted == choice.ballot else Participation.BEHIND
 
 
 def check_quorum(quorum: Quorum) -> Iterator[Finding]:
@@ -74,29 +71,21 @@ def check_quorum(quorum: Quorum) -> Iterator[Finding]:
             )
             return
     # A key that was never written reveals nothing about the servers.
-    chosen = {name: quorum.cells[name] for name, state in states.items() if isinstance(state, Choice)}
-    entry = {name: participation_by_server(snapshots, quorum.configuration) for name, snapshots in chosen.items()}
-    unreachable = {
-        n
-        for snapshots in quorum.cells.values()
-        for n, snapshot in enumerate(snapshots)
-        if not isinstance(snapshot, Snapshot)
-    }
-    if size - len(unreachable) < needed:
-        yield danger(
-            "quorum",
-            f"{size - len(unreachable)} of {size} servers are reachable; {needed} are required",
-            "start the others",
-        )
+    written_keys = [name for name, state in states.items() if isinstance(state, Choice)]
+    by_key = [participation_by_server(quorum.cells[name], quorum.configuration) for name in written_keys]
+    unreachable = _unreachable_servers(quorum)
+    reachable = size - len(unreachable)
+    text = f"{reachable} of {size} servers are reachable; {needed} are required"
+    if reachable < needed:
+        yield danger("quorum", text, "start the others")
     else:
-        yield fine("quorum", f"{size - len(unreachable)} of {size} servers are reachable; {needed} are required")
+        yield fine("quorum", text)
     for number, (address, refusal) in enumerate(zip_longest(quorum.servers, quorum.refusals, fillvalue="")):
         if refusal:
             yield advice(f"quorum server {address}", f"is not used: {refusal}", "fix this to restore fault tolerance")
         else:
-            yield _check_member(
-                address, number in unreachable, [participation[number] for participation in entry.values()]
-            )
+            participation = [by_server[number] for by_server in by_key]
+            yield _check_member(address, number in unreachable, participation)
     lost = [name for name, state in states.items() if isinstance(state, NoChoice) and _has_data(quorum.cells[name])]
     if lost:
         yield advice(
@@ -106,6 +95,14 @@ def check_quorum(quorum: Quorum) -> Iterator[Finding]:
             "restart one server at a time, and wait until the doctor reports it as complete",
         )
     yield from _check_hosts(quorum)
+
+
+def _unreachable_servers(quorum: Quorum) -> set[int]:
+    """Return the numbers of the servers that did not respond for at least one key."""
+    numbers = set[int]()
+    for responses in quorum.cells.values():
+        numbers.update(number for number, response in enumerate(responses) if not isinstance(response, Snapshot))
+    return numbers
 
 
 def _check_member(address: str, unreachable: bool, participation: Sequence[Participation]) -> Finding:

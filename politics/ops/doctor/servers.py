@@ -58,7 +58,8 @@ def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
             remedy = "grant this account the verb `watch` on leases, or bypass any proxy"
         yield advice(server.kind, missing, remedy)
     if server.leases is not None:
-        yield fine(server.kind, f"stores {'1 lease' if server.leases == 1 else f'{server.leases} leases'}")
+        leases = "1 lease" if server.leases == 1 else f"{server.leases} leases"
+        yield fine(server.kind, f"stores {leases}")
 
 
 def check_credential_provider(name: str, seconds: float, ttl: float) -> Finding:
