@@ -28,7 +28,8 @@ class Activity:
         """Add a run history. It may overlap the previous one."""
         if runs is self._runs:
             return
-        self._runs, first_step = runs, int(now - HOUR) // STEP_SECONDS
+        self._runs = runs
+        first_step = int(now - HOUR) // STEP_SECONDS
         self._outcomes = {step: outcome for step, outcome in self._outcomes.items() if step >= first_step}
         for run in runs:
             started = run.started.timestamp()
@@ -47,7 +48,7 @@ class Activity:
                 self._periods.append({"since": since, "until": since + STEP_SECONDS, "outcome": outcome})
 
     def set_leaderless(self, since: float | None, now: float) -> None:
-        """Record that the group has lacked a leader `since` then, or with None that it does not lack one."""
+        """Start an outage at the time `since`, unless one is open. If `since` is None, end the open outage."""
         is_open = bool(self._outages) and self._outages[-1]["until"] is None
         if since is not None and not is_open:
             self._outages.append({"since": round(since, 3), "until": None})
@@ -56,7 +57,9 @@ class Activity:
 
     def to_json(self, now: float) -> dict[str, list[dict[str, Any]]]:
         """Serialize the last hour's `runs` and `outages` as periods, oldest first."""
-        return {
-            key: [period for period in periods if (period["until"] or now) > now - HOUR]
-            for key, periods in (("runs", self._periods), ("outages", self._outages))
-        }
+        return {"runs": _in_last_hour(self._periods, now), "outages": _in_last_hour(self._outages, now)}
+
+
+def _in_last_hour(periods: Sequence[dict[str, Any]], now: float) -> list[dict[str, Any]]:
+    """Return the periods that are still open, or have ended in the last hour."""
+    return [period for period in periods if (period["until"] or now) > now - HOUR]

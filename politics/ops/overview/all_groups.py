@@ -86,8 +86,9 @@ class AllGroups:
 
     def _without_removed(self, rows: list[Row]) -> list[Row]:
         """Leave out the old locks that `politics forget` has removed, and the groups that it has retired."""
-        gone = {row.group for row in rows if row.is_unknown and not row.members} & self._unused
-        gone |= {row.group for row in rows if row.lease.retired and not row.members}
+        removed = {row.group for row in rows if row.is_unknown and not row.members} & self._unused
+        retired = {row.group for row in rows if row.lease.retired and not row.members}
+        gone = removed | retired
         self._seen_at = {group: seen for group, seen in self._seen_at.items() if group not in gone}
         return [row for row in rows if row.group not in gone]
 
@@ -96,10 +97,13 @@ class AllGroups:
         unreachable = {row.group for row in rows if row.store_error}
         self._unused = {row.group for row in rows if not importance(row)} | (self._unused & unreachable)
         for row in rows:
-            if not row.is_unknown and (not row.store_error or row.group in self._seen_at):
+            was_never_read = row.store_error and row.group not in self._seen_at
+            if not row.is_unknown and not was_never_read:
                 self._seen_at[row.group] = now
         self._seen_at = {group: seen for group, seen in self._seen_at.items() if now - seen < REMEMBER_GROUP_SECONDS}
 
 
 def _rank(row: Row) -> tuple[int, float]:
-    return -importance(row), row.renewed if row.has_record else math.inf
+    """Sort the most important rows first, and among those the most recently written."""
+    age = row.renewed if row.has_record else math.inf
+    return -importance(row), age

@@ -12,7 +12,10 @@ from politics.peers.rivals import rivals_among
 
 def with_prefix_in_group(peer: Peer) -> Peer:
     """Rename a prefixed peer's group to `PREFIX/GROUP`, so that it gets a row apart from other environments."""
-    return replace(peer, group=peer.scope.encode()[:MAX_NAME_BYTES].decode(errors="ignore")) if peer.prefix else peer
+    if not peer.prefix:
+        return peer
+    truncated = peer.scope.encode()[:MAX_NAME_BYTES].decode(errors="ignore")
+    return replace(peer, group=truncated)
 
 
 def from_announcements(row: Row) -> Row:

@@ -45,7 +45,7 @@ def send_commands(
         CommandRejected: The group is unknown, is a plain lock or lacks a required schedule, or the store failed after
             the command was sent.
     """
-    before: Commands | None = None
+    before: Commands | None = None  # set by `change`, so None means that no write was attempted
 
     def change(record: Record) -> Commands:
         nonlocal before
@@ -93,13 +93,17 @@ def _check_recipient(group: str, record: Record, commands: Commands, *, schedule
 
 def merge_commands(record: Record, commands: Commands, now_ms: int) -> Commands:
     """Return the record's commands, updated with `commands` at the Unix time `now_ms`."""
-    merged = {name: value for name, value in {**record.orders, **commands}.items() if value is not None}
-    if PAUSED in commands and record.state is State.VACANT:
+    combined = {**record.orders, **commands}
+    merged = {name: value for name, value in combined.items() if value is not None}
+    if PAUSED not in commands:
+        return merged
+    if record.state is State.VACANT:
         merged.setdefault(PAUSED, False)  # otherwise a worker that remembers the pause would restore it
-    if commands.get(PAUSED):  # store the Unix time of the pause, which older versions treat as true
-        merged[PAUSED] = record.orders.get(PAUSED) or round(now_ms / 1000)
+    paused_since = record.orders.get(PAUSED)
+    if commands[PAUSED]:  # store the Unix time of the pause, which older versions treat as true
+        merged[PAUSED] = paused_since or round(now_ms / 1000)
         merged.pop(RESUMED, None)
-    elif PAUSED in commands and record.orders.get(PAUSED) and not read_slot(record.note, 0.0, math.inf):
+    elif paused_since and not read_slot(record.note, 0.0, math.inf):
         merged[RESUMED] = now_ms  # no worker may have been running to skip the ticks of the pause
     return merged
 
@@ -108,9 +112,9 @@ def _explain_missing(register: Register, group: str) -> str:
     """Return the error message for a group that has no record."""
     if jobs := scheduler_jobs(register, group):
         return f"{group!r} is a scheduler. Name one of its jobs, such as {jobs[0]!r}"
-    hint = suggest_group(register, group) or (
-        ". Start a worker for it, or configure its store. Scheduler jobs are named SCHEDULER/JOB, e.g. shop/bill"
-    )
+    hint = suggest_group(register, group)
+    if not hint:
+        hint = ". Start a worker for it, or configure its store. Scheduler jobs are named SCHEDULER/JOB, e.g. shop/bill"
     return f"There is no record of {group!r} in this store{hint}"
 
 
@@ -123,19 +127,22 @@ def send_trigger(register: Register, group: str, tick: int | None = None) -> str
     Raises:
         CommandRejected: As for `send_commands`, or a backfill would replace another trigger.
     """
-    name = secrets.token_hex(4)
-    sent: str | int = name
+    trigger_id = secrets.token_hex(4)
+    sent: str | int = trigger_id
 
     def commands(record: Record) -> Commands:
         nonlocal sent
         slot = read_slot(record.note, 0.0, math.inf)
-        last = read_note(record.note)
-        sent = slot.number if slot else name
+        last_tick = read_note(record.note)
+        sent = slot.number if slot else trigger_id
         if tick is None:
             return {TRIGGER: sent}
-        if last and read_tick_trigger(record.orders.get(TRIGGER))[0] not in ("", name, last.trigger):
-            raise CommandRejected(f"{group!r} has a trigger that has not started yet. Try again after it has")
-        return {TRIGGER: [name, tick]}
+        if last_tick:
+            stored_id, _ = read_tick_trigger(record.orders.get(TRIGGER))
+            is_another_pending = stored_id not in ("", trigger_id, last_tick.trigger)
+            if is_another_pending:
+                raise CommandRejected(f"{group!r} has a trigger that has not started yet. Try again after it has")
+        return {TRIGGER: [trigger_id, tick]}
 
     send_commands(register, group, commands, scheduled=tick is not None)
     return sent
@@ -144,9 +151,13 @@ def send_trigger(register: Register, group: str, tick: int | None = None) -> str
 def unfinished_run(record: Record) -> int | None:
     """Return the id of the run that is in progress, or waits for a rerun or a retry. None if there is no such run."""
     if tick := read_note(record.note):
-        return tick.at if tick.work == RUNNING or tick.attempts.retry_ms else None
+        if tick.work == RUNNING or tick.attempts.retry_ms:
+            return tick.at
+        return None
     slot = read_slot(record.note, 0.0, math.inf)
-    return slot.number if slot and (not slot.done or slot.attempts.retry_ms) else None
+    if slot and (not slot.done or slot.attempts.retry_ms):
+        return slot.number
+    return None
 
 
 def send_cancel(register: Register, group: str) -> Record:
@@ -176,9 +187,8 @@ def retire(register: Register, group: str, fence: int) -> None:
 def suggest_group(register: Register, group: str, *, schedulers: bool = False) -> str:
     """Return a ": did you mean ...?" suffix for an unknown group, or "". With `schedulers`, their names count too."""
     try:
-        names = [
-            name for name in register.names() or () if not (is_failure_record(name) or name.startswith(f"{group}/"))
-        ]
+        listed = register.names() or ()
+        names = [name for name in listed if not is_failure_record(name) and not name.startswith(f"{group}/")]
     except StoreUnavailable:
         return ""
     jobs = [name for name in names if name.endswith(f"/{group}")]  # the Scheduler prefix was omitted

@@ -59,4 +59,5 @@ def read_group_status(register: Register, name: str) -> GroupStatus:
         if row.store_error:
             raise StoreUnavailable(row.store_error)
     problems = worst_first(problem for row in rows for problem in row.problems)
-    return GroupStatus(name, problems, tuple(lease for row in rows for lease in row.shards or [row.lease]))
+    leases = tuple(lease for row in rows for lease in row.shards or [row.lease])
+    return GroupStatus(name, problems, leases)

@@ -127,8 +127,10 @@ class GroupPoller:
         """Return whether a process that seems dead may only have a different clock, which later polls would show."""
         if not self._named.names:  # a killed holder's lock is never renewed, and would delay every listing
             rows = [row for row in rows if row.lease.kind is not JobKind.LOCK or row.problems]
-        has_silent_leader = any(row.lease.state is LeaseState.SILENT for row in rows)
-        return has_silent_leader or (any(row.stopped or row.orphaned for row in rows) and self._roster.has_silent)
+        if any(row.lease.state is LeaseState.SILENT for row in rows):
+            return True
+        lacks_process = any(row.stopped or row.orphaned for row in rows)
+        return lacks_process and self._roster.has_silent
 
     def with_suggestion(self, row: Row) -> Row:
         """Set `similar` in the row of an unknown group whose name resembles that of a discovered one."""
@@ -195,4 +197,6 @@ class GroupPoller:
                     if row.scheduler:
                         rows[index] = self._reader.unreachable(row.group, str(exc), self.now)
         rows = with_processes(rows, schedulers, sees_workers=self._discover is not no_discovery)
-        return [*map(with_abandoned_job, rows)], live.schedulers.keys() - schedulers.keys()
+        rows = [with_abandoned_job(row) for row in rows]
+        elsewhere = live.schedulers.keys() - schedulers.keys()
+        return rows, elsewhere

@@ -43,7 +43,8 @@ def check_problems(rows: Sequence[Row]) -> tuple[Status, str]:
     by_group = {row.group: row for row in rows}
     problems = worst_first(problem for row in rows for problem in row.problems)
     if not problems:
-        return Status.OK, _describe_healthy(rows[0]) if len(rows) == 1 else f"{len(rows)} groups are healthy."
+        text = _describe_healthy(rows[0]) if len(rows) == 1 else f"{len(rows)} groups are healthy."
+        return Status.OK, text
     messages = [*dict.fromkeys(_describe(problem, by_group[problem.about]) for problem in problems)]
     omitted = len(messages) - MAX_REPORTED_PROBLEMS
     if omitted > 0:
@@ -53,6 +54,7 @@ def check_problems(rows: Sequence[Row]) -> tuple[Status, str]:
 
 def check_recent_runs(rows: Sequence[Row], within: float) -> tuple[Status, str]:
     """Check that each group started a successful run in the last `within` seconds. Return the status and details."""
+    # The keys are in order of severity.
     messages: dict[Status, list[str]] = {Status.CRITICAL: [], Status.WARNING: [], Status.UNKNOWN: [], Status.OK: []}
     for row in rows:
         level, text = _recent_run(row, row.now - within)
@@ -71,7 +73,9 @@ def _recent_run(row: Row, earliest: float) -> Recency:
 
 def _join_sentences(*sentences: str) -> str:
     """Join sentences, adding the full stop that a job's error message may lack."""
-    return " ".join([*(text if text.endswith(".") else f"{text}." for text in sentences[:-1]), sentences[-1]])
+    *leading, last = sentences
+    punctuated = [text.removesuffix(".") + "." for text in leading]
+    return " ".join([*punctuated, last])
 
 
 def _describe(problem: Problem, row: Row) -> str:

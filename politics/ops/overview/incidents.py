@@ -44,14 +44,32 @@ class Incident:
 
     def to_json(self) -> dict[str, Any]:
         """Serialize the incident for the dashboard."""
-        times = {"since": self.since and round(self.since, 3), "until": self.until and round(self.until, 3)}
-        count = {"count": len(self.repeats) + 1} if self.repeats else {}
-        return {"about": self.about, "text": self.text, **times, "minor": self.minor, "kind": self.kind, **count}
+        result: dict[str, Any] = {
+            "about": self.about,
+            "text": self.text,
+            "since": _rounded(self.since),
+            "until": _rounded(self.until),
+            "minor": self.minor,
+            "kind": self.kind,
+        }
+        if self.repeats:
+            result["count"] = len(self.repeats) + 1
+        return result
+
+
+def _rounded(moment: float | None) -> float | None:
+    return None if moment is None else round(moment, 3)
 
 
 def _cause(incident: Incident) -> tuple[str, str]:
     """Return what repeated incidents have in common. A flaky job alternates between `failed` and `failing`."""
-    return incident.about, "failed" if incident.kind == "failing" else incident.kind
+    kind = "failed" if incident.kind == "failing" else incident.kind
+    return incident.about, kind
+
+
+def _not_before(times: tuple[float, ...], earliest: float) -> tuple[float, ...]:
+    """Return the sorted `times` from `earliest` on."""
+    return times[bisect.bisect_left(times, earliest) :]
 
 
 def _without_advice(incident: Incident) -> str:
@@ -83,7 +101,8 @@ class IncidentLog:
 
         The kinds in `expected` count as minor for now.
         """
-        self._first_poll = now if self._first_poll is None else self._first_poll
+        if self._first_poll is None:
+            self._first_poll = now
         before = self.ongoing.pop(about, {})
         for kind, (since, text) in problems.items():
             if since is None and now != self._first_poll:
@@ -104,10 +123,11 @@ class IncidentLog:
 
     def _add_resolved(self, incident: Incident) -> None:
         """Count a repeated incident instead of listing it again, so that one flaky job cannot push out the others."""
-        if earlier := next((item for item in self.past if _cause(item) == _cause(incident)), None):
+        earlier = next((item for item in self.past if _cause(item) == _cause(incident)), None)
+        if earlier:
             self.past.remove(earlier)
             times = (*earlier.repeats, earlier.until or earlier.seen)
-            incident.repeats = times[bisect.bisect_left(times, incident.seen - HOUR) :]
+            incident.repeats = _not_before(times, incident.seen - HOUR)
         self.past.append(incident)
 
     def drop(self, about: str, kind: str) -> None:
@@ -121,16 +141,23 @@ class IncidentLog:
             incident
             for incidents in self.ongoing.values()
             for kind, incident in incidents.items()
-            if incident.since is None or not 0 <= now - incident.since < self.kinds[kind]  # a clock may be set back
+            if not self._is_too_new(kind, incident.since, now)
         ]
         return sorted(ongoing, key=lambda incident: (ranks[incident.kind], incident.about))
+
+    def _is_too_new(self, kind: str, since: float | None, now: float) -> bool:
+        """Return whether an open incident has not yet lasted long enough to be listed."""
+        if since is None:
+            return False
+        age = now - since  # negative if a clock was set back
+        return 0 <= age < self.kinds[kind]
 
     def to_json(self, now: float) -> dict[str, list[dict[str, Any]]]:
         """Serialize the open incidents (most severe first) and the last hour's resolved ones (latest first)."""
         while self.past and (self.past[0].until or 0.0) < now - HOUR:
             self.past.popleft()
         for incident in self.past:
-            incident.repeats = incident.repeats[bisect.bisect_left(incident.repeats, now - HOUR) :]
+            incident.repeats = _not_before(incident.repeats, now - HOUR)
         return {
             "wrong": [incident.to_json() for incident in self.open_incidents(now)[:MAX_INCIDENTS]],
             "past": [incident.to_json() for incident in reversed(self.past)],

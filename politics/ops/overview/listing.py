@@ -111,4 +111,9 @@ def _read_existing(snapshot: PollCache, names: Set[str]) -> dict[str, bytes]:
     snapshot.fetch(names)
     if snapshot.error:
         raise StoreUnavailable(snapshot.error)
-    return {name: cell.data for name in names if (cell := snapshot.cells[name])}
+    existing = {}
+    for name in names:
+        cell = snapshot.cells[name]
+        if cell:
+            existing[name] = cell.data
+    return existing

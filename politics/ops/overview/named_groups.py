@@ -70,7 +70,8 @@ class NamedGroups:
         return row.stopped or row.lease.kind is JobKind.UNKNOWN
 
     def _groups_of(self, name: str) -> list[str]:
-        return sorted({*self._jobs.get(name, ()), *self._under.get(name, ())}) or [name]
+        groups = {*self._jobs.get(name, ()), *self._under.get(name, ())}
+        return sorted(groups) if groups else [name]
 
     def _is_job_list_due(self, name: str) -> bool:
         return name not in self._jobs or clock.now() - self._jobs_read_at[name] >= LIST_JOBS_SECONDS
@@ -90,7 +91,8 @@ class NamedGroups:
             # No scan: the check of a scheduler must finish in time, however many locks the store holds.
             self.coverage.append(f"Covered: the jobs of {name}, and live workers found under that name.")
             return running.difference(jobs)
-        if not _has_no_record(snapshot, name) or _is_group(name, snapshot, live):
+        is_only_prefix = _has_no_record(snapshot, name) and not _is_group(name, snapshot, live)
+        if not is_only_prefix:
             if running.difference(self.names):
                 self.coverage.append(f"Covered: the group {name} itself. Name the groups under {name} too.")
             return set()

@@ -64,7 +64,8 @@ class LiveProcesses:
         for peer in self._in_roster:
             if isinstance(peer, SchedulerPeer):
                 name = display_name(peer)
-                here[name] = union([peer], here.get(name) or self.schedulers.get(name, ()))
+                known = here.get(name) or self.schedulers.get(name, [])
+                here[name] = union([peer], known)
         return here
 
     @cached_property
@@ -98,7 +99,7 @@ def with_abandoned_job(row: Row) -> Row:
     is_alive_here = is_alive(job.pid, job.tag)
     if is_alive_here:
         return replace(row, abandoned_in=Process(socket.gethostname()[:MAX_HOST_LENGTH], job.pid))
-    if is_alive_here is None:
+    if is_alive_here is None:  # this host cannot tell, but the process may announce itself
         for peer in (*row.members, *row.processes):
             if peer.pid == job.pid and peer.id.endswith(job.tag):
                 return replace(row, abandoned_in=Process(peer.host, peer.pid))

@@ -58,13 +58,16 @@ class RowReader:
 
         def look(name: str) -> Record | None:
             record = snapshot.look(name)
-            return record and self._write_times.on_our_clock(name, record, now)
+            if record is None:
+                return None
+            return self._write_times.on_our_clock(name, record, now)
 
         failed_at = self._coordinator_failed_at.get(group, -math.inf)
         if not self._asks_leaders or now - failed_at < COORDINATOR_RETRY_SECONDS:
             return read_row(look, group, self.where, now, timeout=0.0)
         row = read_row(look, group, self.where, now)
-        if row.items and row.items.total is None and not row.items.hands:
+        got_no_response = row.items and row.items.total is None and not row.items.hands
+        if got_no_response:
             self._coordinator_failed_at[group] = now
         return row
 
@@ -129,9 +132,12 @@ def read_row(
             return Row(lease, now, where)
         leases = tuple(_status(name, each, now) for name, each in shards.records.items())
         return Row(lease, now, where, shards=leases, ownership=shards.ownership)
-    items = read_items(record, timeout if lease.leader else 0.0)
+    if not lease.leader:
+        timeout = 0.0  # there is nobody to query
+    items = read_items(record, timeout)
     return Row(lease, now, where, items=items.counts, feed_error=items.feed_error, scheduler=lease.scheduler)
 
 
 def _status(name: str, record: Record | None, now: float) -> LeaseStatus:
-    return read_status(name, record, record.at_ms / 1000 if record else now, now)
+    written = record.at_ms / 1000 if record else now
+    return read_status(name, record, written, now)

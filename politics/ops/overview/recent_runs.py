@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
 from election import Register, StoreUnavailable
 from election.register import with_default_methods
@@ -10,12 +11,17 @@ from politics.ops.overview.row import Row
 from politics.worker.history.runs import RunRecord, decode_runs, history_key
 
 
+class _History(NamedTuple):
+    encoded: bytes
+    runs: list[RunRecord]
+
+
 class RecentRuns:
     """Reads run histories in one batch per server, and decodes only those that have changed."""
 
     def __init__(self, register: Register) -> None:
         self._register = register
-        self._known: dict[str, tuple[bytes, list[RunRecord]]] = {}
+        self._known: dict[str, _History] = {}
 
     def add_to(self, rows: Sequence[Row]) -> list[Row]:
         """Return the rows with their `runs`, newest first. If a read fails, the previous runs are kept."""
@@ -27,12 +33,18 @@ class RecentRuns:
         for names in by_server.values():
             with contextlib.suppress(StoreUnavailable):  # the next poll of the leases reports it
                 self._read(names)
-        return [replace(row, runs=self._known[row.group][1]) if row.group in self._known else row for row in rows]
+        return [self._with_runs(row) for row in rows]
+
+    def _with_runs(self, row: Row) -> Row:
+        if row.group in self._known:
+            return replace(row, runs=self._known[row.group].runs)
+        return row
 
     def _read(self, groups: list[str]) -> None:
         server = with_default_methods(self._register.shard(groups[0]))
-        for group, cell in zip(groups, server.read_many([*map(history_key, groups)]), strict=True):
+        cells = server.read_many([history_key(group) for group in groups])
+        for group, cell in zip(groups, cells, strict=True):
             if cell is None:
                 self._known.pop(group, None)
-            elif group not in self._known or self._known[group][0] != cell.data:
-                self._known[group] = cell.data, decode_runs(cell.data)
+            elif group not in self._known or self._known[group].encoded != cell.data:
+                self._known[group] = _History(cell.data, decode_runs(cell.data))

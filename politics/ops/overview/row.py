@@ -13,11 +13,17 @@ from politics.peers.peer import Peer, distinct_stores, obstacles_of
 from politics.peers.rivals import rivals_among
 from politics.worker.history.runs import RunRecord
 
-DAY, WEEK = 86400.0, 7 * 86400.0
+DAY = 86400.0
+WEEK = 7 * DAY
 """In a crowded store, an abandoned lease stays visible for a day. A group that lost its workers stays for a week, so
 that it is still there after a weekend."""
 NO_LEADER = frozenset({Reason.STOPPED, Reason.LEADERLESS, Reason.NEWBORN})
 """The reasons which say that a lease needs a leader and has none."""
+
+# The results of `importance`.
+_UNUSED = 0
+_IN_USE = 1
+_SUSPECT = 2
 
 
 @dataclass(frozen=True)
@@ -146,12 +152,14 @@ class Row:
             orphaned=self.orphaned,
         )
         if self.members and lease.is_held_between_runs and not distinct_stores(self.members):
-            # None has reached a store, which older releases show in no other way. So none excuses a free lease.
+            # No member has reached a store, so a free lease is a problem. Older releases show this in no other way.
             return replace(evidence, required=True)
         # A scheduler's processes may lack this job, so they do not keep it in use.
         if self.members or (self.processes and not is_unused(self.lease, self.now, evidence)):
             return replace(evidence, has_process=True)
-        return replace(evidence, has_process=False) if self.stopped else evidence
+        if self.stopped:
+            return replace(evidence, has_process=False)
+        return evidence
 
 
 def _obstacle(peer: Peer, lease: LeaseStatus) -> Reason | None:
@@ -191,19 +199,24 @@ def importance(row: Row) -> int:
     """
     lease = row.lease
     if lease.leader or row.is_unknown:
-        return 1
+        return _IN_USE
     if not row.has_record:  # sharded, unreadable or unreachable
-        return 2
+        return _SUSPECT
     has_unfinished_feed = row.items is not None and row.items.is_feed and row.items.total != row.items.done
     if lease.has_runs or has_unfinished_feed:
         next_tick = lease.due if lease.kind is JobKind.SCHEDULE else None
         overdue = row.now - max(lease.written, next_tick or 0.0)
-        return 2 if row.members or overdue < DAY else int(overdue < WEEK)
+        if row.members or overdue < DAY:
+            return _SUSPECT
+        return _IN_USE if overdue < WEEK else _UNUSED
     # A released lease stays visible for as long as it was held: days for a service, but only a moment for a per-payment
     # lock, of which there may be thousands an hour. An abandoned lease stays for at least a day.
     held = lease.written - lease.fence / 1000 if lease.fence else 0.0  # the token approximates the election time
-    idle_limit = min(WEEK, max(held, 0.0 if lease.state is LeaseState.OPEN else DAY))
-    return int(bool(row.members) or lease.paused or row.renewed < idle_limit)
+    shortest_limit = 0.0 if lease.state is LeaseState.OPEN else DAY
+    idle_limit = min(WEEK, max(held, shortest_limit))
+    if row.members or lease.paused or row.renewed < idle_limit:
+        return _IN_USE
+    return _UNUSED
 
 
 # Matches a record with empty metadata, i.e. a plain lock.
@@ -220,8 +233,9 @@ def is_old_lock(data: bytes, now: float) -> bool:
     found = _PLAIN_LOCK.fullmatch(data)
     if found is None or b'"orders":' in data:
         return False
-    fence, at = (int(number) / 1000 for number in found.groups())
-    return now - at >= min(WEEK, max(DAY, at - fence))
+    elected, written = (int(number) / 1000 for number in found.groups())
+    idle_limit = min(WEEK, max(DAY, written - elected))  # at least as long as in `importance`
+    return now - written >= idle_limit
 
 
 def lease_left(record: Record, now: float) -> float:

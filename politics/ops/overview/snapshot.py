@@ -41,16 +41,18 @@ class PollCache:
         for name in dict.fromkeys(names):
             if name not in self.cells:
                 server = self._register.shard(name)
-                servers.setdefault(id(server), _Server(with_default_methods(server), [])).names.append(name)
-        for key, (server, keys) in servers.items():
-            if key not in self._errors:
+                if id(server) not in servers:
+                    servers[id(server)] = _Server(with_default_methods(server), [])
+                servers[id(server)].names.append(name)
+        for server_id, (server, keys) in servers.items():
+            if server_id not in self._errors:
                 try:
                     for begin in range(0, len(keys), BATCH_SIZE):
                         batch = keys[begin : begin + BATCH_SIZE]
                         self.cells |= zip(batch, server.read_many(batch), strict=True)
                         self.responded_at = clock.now()
                 except StoreUnavailable as exc:
-                    self._errors[key] = str(exc)
+                    self._errors[server_id] = str(exc)
 
     def look(self, name: str) -> Record | None:
         """A cached equivalent of `election.look`."""

@@ -21,11 +21,14 @@ def detail_lines(row: Row, wide: bool) -> Iterator[str]:
         yield f"did you mean {row.similar!r}?"
     addresses = {peer.store_url for peer in row.members or row.processes if peer.store_url}
     if rivals := rivals_among(row.members):
-        yield f"leading at the same time: {', '.join(f'{peer.host}:{peer.pid}' for peer in rivals)}"
+        leaders = ", ".join(f"{peer.host}:{peer.pid}" for peer in rivals)
+        yield f"leading at the same time: {leaders}"
     elif row.split and len(addresses) <= 1:  # a restart cannot explain different addresses
         yield "if the store was just restarted, check again in a minute: members notice a restart at different times"
-    if row.reasons & {Reason.FAILED, Reason.FAILING} and (command := repair_command(row)):
-        yield f"to repair: {command}"
+    if row.reasons & {Reason.FAILED, Reason.FAILING}:
+        command = repair_command(row)
+        if command:
+            yield f"to repair: {command}"
     yield from _tick_lines(row, wide)
     yield from _pending_lines(row)
     yield from _past_lines(row, wide)
@@ -61,7 +64,8 @@ def _pending_lines(row: Row) -> Iterator[str]:
 def _past_lines(row: Row, wide: bool) -> Iterator[str]:
     """Yield what the column for the last run cannot show: a crash that a standby has covered, and the last success."""
     runs = [run for run in row.runs if run.outcome != SKIPPED]
-    crashed = next((run for run in runs[:2] if run.error == CRASH_ERROR and run.host), None)  # before its rerun
+    latest_runs = runs[:2]  # the crashed run, and its rerun if there has been one
+    crashed = next((run for run in latest_runs if run.error == CRASH_ERROR and run.host), None)
     if crashed:
         yield f"{crashed.host}:{crashed.pid} crashed during the run of {iso_time(crashed.started.timestamp())}"
     takeovers = [lease.takeover for lease in row.shards or [row.lease] if lease.takeover]
@@ -87,13 +91,18 @@ def _assignments(items: ItemCounts | None) -> dict[str, str]:
         return {}
     hands = {who: numbers for who, numbers in items.hands.items() if numbers}
     if items.is_feed:
-        return {who: "an item" if len(numbers) == 1 else f"{len(numbers)} items" for who, numbers in hands.items()}
-    return {who: f"bucket {', '.join(map(str, numbers))}" for who, numbers in hands.items()}
+        return {who: _count_items(len(numbers)) for who, numbers in hands.items()}
+    return {who: "bucket " + ", ".join(map(str, numbers)) for who, numbers in hands.items()}
+
+
+def _count_items(count: int) -> str:
+    return "an item" if count == 1 else f"{count} items"
 
 
 def _member_lines(row: Row, wide: bool) -> Iterator[str]:
     assignments = _assignments(row.items)
-    owners = {(normalize_hostname(each.host), each.pid) for each in row.ownership.owners} if row.ownership else set()
+    shard_owners = row.ownership.owners if row.ownership else ()
+    owners = {(normalize_hostname(owner.host), owner.pid) for owner in shard_owners}
     shows_stores = wide or row.split or row.elsewhere
     for member in sorted(row.members, key=lambda member: not member.leads):
         who = f"{member.host}:{member.pid}"
@@ -101,7 +110,8 @@ def _member_lines(row: Row, wide: bool) -> Iterator[str]:
         owns_shards = (member.host, member.pid) in owners
         if owns_shards and not shows_stores:
             continue  # already listed as a shard owner
-        line = f"{who} {'owns shards' if owns_shards else _role(member, row, assignment)}"
+        role = "owns shards" if owns_shards else _role(member, row, assignment)
+        line = f"{who} {role}"
         if wide and member.leads:
             line += f" (fence {member.fence})"
         if assignment:
@@ -143,7 +153,8 @@ def process_lines(jobs: Sequence[Row], wide: bool) -> Iterator[str]:
             facts.append(f"cannot lead {', '.join(stuck)}: it {OBSTACLE_TEXTS[Reason.STUCK]}")
         if is_cut_off:
             facts.append(f"cannot lead: it {OBSTACLE_TEXTS[Reason.STORE]}")
-        line = f"{process.host}:{process.pid} {'; '.join(facts) or 'idle'}"
+        activity = "; ".join(facts) if facts else "idle"
+        line = f"{process.host}:{process.pid} {activity}"
         if wide or jobs[0].split or is_cut_off:
             line += f", {_store_of(process)}"
         yield line

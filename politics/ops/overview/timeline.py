@@ -64,13 +64,18 @@ class Leadership:
 
     def refresh(self, now: float) -> None:
         """Update `until` and `end`. The process counts as the leader for one lease after its last renewal."""
-        if not self.over:
-            silent = now - self.renewed_at >= self.ttl
-            self.until, self.end = (self.renewed_at, SILENT) if silent else (None, "")
+        if self.over:
+            return
+        if now - self.renewed_at >= self.ttl:
+            self.until = self.renewed_at
+            self.end = SILENT
+        else:
+            self.until = None
+            self.end = ""
 
     def to_json(self) -> dict[str, Any]:
         """Serialize the leadership for the dashboard."""
-        times = {"since": round(self.since, 3), "until": self.until and round(self.until, 3)}
+        times = {"since": _rounded(self.since), "until": _rounded(self.until)}
         return {"leader": self.leader, "fence": self.fence, **times, "end": self.end, "terms": self.terms}
 
 
@@ -154,7 +159,9 @@ class GroupHistory:
 
     def _clamp(self, moment: float, now: float) -> float:
         """Clamp another host's timestamp to the interval between the last poll and `now`."""
-        return min(now, moment if self._polled_at is None else max(self._polled_at, moment))
+        if self._polled_at is not None:
+            moment = max(self._polled_at, moment)
+        return min(now, moment)
 
     def _record_election(self, lease: LeaseStatus, now: float) -> Leadership:
         """Close the last leadership and return the new one."""
@@ -166,8 +173,7 @@ class GroupHistory:
             self._close(last, since)
             if last.end == SILENT:
                 self._record_failover(last, who, since)
-        continues = last and last.leader == who and last.end in (HANDED_OVER, RELEASED)
-        if last and continues and since - (last.until or since) < MIN_INCIDENT_SECONDS:
+        if last and _is_continued(last, who, since):
             self.leaderships[-1] = replace(last, fence=lease.fence, renewed_at=since, over=False, terms=last.terms + 1)
         else:
             self.leaderships.append(Leadership(who, lease.fence, since, lease.ttl, since))
@@ -179,7 +185,8 @@ class GroupHistory:
         during = ""
         if before.unfinished:
             during = " during a run" if before.iteration is None else f" during iteration {before.iteration}"
-        if 0 <= self._outage_started - last.renewed_at < SILENT_AFTER_LEASES * last.ttl:
+        outage_after_renewal = self._outage_started - last.renewed_at
+        if 0 <= outage_after_renewal < SILENT_AFTER_LEASES * last.ttl:
             kind = "unrenewed"
             cause = f"could not renew{during} because the store was unreachable"
         else:
@@ -197,7 +204,8 @@ class GroupHistory:
         times are uncertain by one poll interval, so this needs at least four polls per lease.
         """
         last.over = True
-        if since - (self._polled_at or since) >= last.ttl:
+        unobserved_seconds = since - self._polled_at if self._polled_at else 0.0
+        if unobserved_seconds >= last.ttl:
             last.until = last.renewed_at
             last.end = UNSEEN
         elif since - last.renewed_at >= SILENT_AFTER_LEASES * last.ttl:
@@ -216,16 +224,17 @@ class GroupHistory:
         following = iso_tick(lease.next_tick_ms) if lease.kind is JobKind.SCHEDULE else _rounded(lease.next_run)
         processes = row.processes or row.members
         run = last_run(row)
+        work = "interrupted" if state == "no leader" and lease.unfinished else recorded_outcome(lease)
         return {
             "state": state,
             "label": state_label(row),
             "leader": str(lease.leader) if lease.leader else None,
-            "since": since and round(since, 3),
+            "since": _rounded(since),
             "seen": self._polled_at if self._stale else None,
             "slot": lease.iteration,
             "ran": iso_time(lease.succeeded) if lease.kind is JobKind.LOCK else None,
             "tick": iso_tick(lease.tick_ms),
-            "work": "interrupted" if state == "no leader" and lease.unfinished else recorded_outcome(lease),
+            "work": work,
             "started": _rounded(lease.started) if lease.running else None,
             "next": None if state == "no leader" else following,
             "scheduled": lease.kind is JobKind.SCHEDULE,
@@ -235,7 +244,7 @@ class GroupHistory:
             "scheduler": row.scheduler or None,
             "processes": [{"host": peer.host, "pid": peer.pid, "leads": peer.leads} for peer in processes],
             "stopped": row.stopped,
-            "trigger": lease.trigger and {"backfill": iso_tick(lease.trigger.backfill)},
+            "trigger": {"backfill": iso_tick(lease.trigger.backfill)} if lease.trigger else None,
             "canceled": lease.canceled,
             "lines": [*detail_lines(row, wide=False), *process_lines([row], wide=False)],
             "led": [leadership.to_json() for leadership in self.leaderships],
@@ -253,6 +262,14 @@ class GroupHistory:
         if last is None:
             return None
         return last.since if lease.leader else last.until
+
+
+def _is_continued(last: Leadership, leader: str, since: float) -> bool:
+    """Return whether a term that `leader` won at `since` extends `last`: it had given up the lease a moment before."""
+    if last.leader != leader or last.end not in (HANDED_OVER, RELEASED):
+        return False
+    gap = since - last.until if last.until else 0.0
+    return gap < MIN_INCIDENT_SECONDS
 
 
 def _rounded(moment: float | None) -> float | None:
@@ -303,7 +320,8 @@ class History:
         if now < self._polled_at - MIN_INCIDENT_SECONDS:  # the clock was set back: the history lies in the future
             self._reset()
             self._polled_at = now
-        now = self._polled_at = max(now, self._polled_at)
+        now = max(now, self._polled_at)  # ignore a small step back
+        self._polled_at = now
         self._note_outage(rows, now)
         found = {row.group: row for row in rows if row.group}
         for group, row in found.items():

@@ -52,7 +52,8 @@ class LastRun(NamedTuple):
         """The outcome and the duration, e.g. `done in 4.0 s`."""
         if self.seconds is None:
             return self.outcome
-        return f"{self.outcome} {'in' if self.outcome == DONE else 'after'} {format_run_time(self.seconds)}"
+        preposition = "in" if self.outcome == DONE else "after"
+        return f"{self.outcome} {preposition} {format_run_time(self.seconds)}"
 
 
 def state_label(row: Row) -> str:
@@ -103,8 +104,10 @@ def last_run(row: Row) -> LastRun | None:
     """Return the last finished run, from the row's `runs`, or else from its lease record."""
     lease = row.lease
     was_cut_short = lease.unfinished and lease.state in (LeaseState.SILENT, LeaseState.OPEN)
-    if was_cut_short and not (lease.state is LeaseState.OPEN and lease.attempts.errors):  # it waits for a rerun
-        return LastRun(INTERRUPTED, lease.written, lease.holder.host if lease.holder else "")
+    was_released_after_error = lease.state is LeaseState.OPEN and lease.attempts.errors
+    if was_cut_short and not was_released_after_error:  # it waits for a rerun
+        host = lease.holder.host if lease.holder else ""
+        return LastRun(INTERRUPTED, lease.written, host)
     for run in row.runs:
         if run.outcome != SKIPPED:
             return LastRun(outcome_label(run), run.started.timestamp(), run.host, run.seconds)
@@ -113,7 +116,9 @@ def last_run(row: Row) -> LastRun | None:
     outcome = recorded_outcome(lease)
     if outcome in (None, ticks.RUNNING, ticks.NONE, ticks.SKIPPED) or lease.paused:
         return None
-    return LastRun(DONE if outcome == ticks.RAN else str(outcome))
+    if outcome == ticks.RAN:
+        return LastRun(DONE)
+    return LastRun(str(outcome))
 
 
 def iso_tick(instant_ms: int | None) -> str | None:
@@ -128,6 +133,7 @@ def iso_time(seconds: float | None) -> str | None:
 
 def roughly(seconds: float) -> str:
     """Format a duration in its largest unit: `40 s`, `5 min`, `2 h` or `3 d`."""
-    units = (("d", 86_400), ("h", 3600), ("min", 60))
-    unit, size = next(((unit, size) for unit, size in units if seconds >= size), ("s", 1))
-    return f"{max(0.0, seconds) // size:.0f} {unit}"
+    for unit, size in (("d", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= size:
+            return f"{seconds // size:.0f} {unit}"
+    return f"{max(0.0, seconds) // 1:.0f} s"
