@@ -70,28 +70,34 @@ class _LazyCommands(RootGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name, command, rest = super().resolve_command(ctx, args)
-        return name, load(name) if name else command, rest
+        if name:
+            command = load(name)  # replaces the placeholder
+        return name, command, rest
 
 
 def load(name: str) -> Any:
     """Import the command `name` and return it as a click command."""
     module, summary = COMMANDS[name]
     found = getattr(importlib.import_module(f"politics.cli.{module}"), name)
-    is_group = isinstance(found, tuple)  # of subcommands
-    group: dict[str, Any] = (
-        {"name": name, "cls": CommandGroup, "help": summary, "no_args_is_help": True} if is_group else {}
-    )
-    commands = typer.Typer(add_completion=False, **group, **SETTINGS)
+    if isinstance(found, tuple):  # of subcommands
+        functions = found
+        commands = typer.Typer(
+            name=name, cls=CommandGroup, help=summary, no_args_is_help=True, add_completion=False, **SETTINGS
+        )
+    else:
+        functions = (found,)
+        commands = typer.Typer(add_completion=False, **SETTINGS)
     cls = {"call": NegativeNumberCommand, "status": HealthCheckCommand}.get(name, Command)
-    for function in found if is_group else [found]:
-        # `python -OO` strips docstrings.
-        commands.command(function.__name__.rstrip("_"), cls=cls, **split_help(function.__doc__ or summary))(function)
+    for function in functions:
+        docstring = function.__doc__ or summary  # `python -OO` strips docstrings
+        add_command = commands.command(function.__name__.rstrip("_"), cls=cls, **split_help(docstring))
+        add_command(function)
     return typer.main.get_command(commands)
 
 
 app = typer.Typer(name="politics", cls=_LazyCommands, no_args_is_help=True, **SETTINGS)
 for _name, (_, _help) in COMMANDS.items():
-    app.command(_name, help=_help)(lambda: None)
+    app.command(_name, help=_help)(lambda: None)  # a placeholder, so that --help lists the command
 
 
 def _print_version(wanted: bool) -> None:

@@ -15,10 +15,9 @@ def loan_variables(loan: Loan) -> dict[str, str]:
     """Return the environment variables for a command that runs under `loan`."""
     assert loan.provider is not None
     app, name = loan.provider.service[:2]
-    loans = [
-        [app, name, selectors(loan.provider.device, loan.provider.metadata.items()), loan.address],
-        *_enclosing_loans(),
-    ]
+    metadata = selectors(loan.provider.device, loan.provider.metadata.items())
+    this_loan = [app, name, metadata, loan.address]
+    loans = [this_loan, *_enclosing_loans()]
     return {
         "POLITICS_SERVICE": loan.address,
         "POLITICS_DEVICE": loan.provider.device,

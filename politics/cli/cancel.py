@@ -61,7 +61,8 @@ def cancel(
                 return
         now = SystemClock().now
         end = now() + wait
-        while not store_retry_policy(signals, end, MAX_RETRY_SECONDS, print_error)(run.has_ended):
+        with_retries = store_retry_policy(signals, end, MAX_RETRY_SECONDS, print_error)
+        while not with_retries(run.has_ended):
             if run.is_out_of_reach or now() >= end:
                 print_error(run.describe_problem())
                 raise typer.Exit(EXIT_NOT_STOPPED)

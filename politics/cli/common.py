@@ -26,9 +26,11 @@ from politics.settings import default_store, find_store
 
 def printable(text: str) -> str:
     """Return `text` as one line that is safe for a terminal. Control characters become �."""
-    return "".join(
-        char if char.isprintable() else " " if char.isspace() else "\N{REPLACEMENT CHARACTER}" for char in text
-    )
+    return "".join(char if char.isprintable() else _substitute_for(char) for char in text)
+
+
+def _substitute_for(unprintable: str) -> str:
+    return " " if unprintable.isspace() else "\N{REPLACEMENT CHARACTER}"
 
 
 def styled(*parts: str | tuple[str, str]) -> Text:
@@ -67,18 +69,28 @@ class _Console(Console):
         return super().render_str(printable(text), **options)
 
 
-# Piped output is not wrapped. On a terminal, `wrapped` breaks lines between words.
+_PIPE_WIDTH = 240
 # `sys.stdout` is None if the process was started without it, as some service managers do.
-out = _Console(soft_wrap=True, width=None if sys.stdout and sys.stdout.isatty() else 240)
+_stdout_is_terminal = sys.stdout and sys.stdout.isatty()
+
+# Piped output is not wrapped. On a terminal, `wrapped` breaks lines between words.
+out = _Console(soft_wrap=True, width=None if _stdout_is_terminal else _PIPE_WIDTH)
 err = _Console(soft_wrap=True, stderr=True)
 
 MAX_PADDED_WIDTH = 30
 """If a table is too wide, columns are padded only up to this width."""
 CONTINUATION_INDENT = 4
 """The indent of a cell that does not fit on its row's line."""
+_COLUMN_GAP = "  "
 
 UNBREAKABLE = re.compile(
-    r"\s*(?:`[^`]+`|(?<=[:>] )(?:openssl|pip|politics|uv pip|\S+ -m pip) .+?(?=;|,? \(|\.?$)|[^\s`]+|`)++\s*"
+    r"\s*(?:"
+    r"`[^`]+`"  # anything in backticks
+    r"|(?<=[:>] )(?:openssl|pip|politics|uv pip|\S+ -m pip) "  # a command after ": " or "-> ",
+    r".+?(?=;|,? \(|\.?$)"  # with its arguments up to the end of the clause
+    r"|[^\s`]+"  # a word
+    r"|`"  # an unpaired backtick
+    r")++\s*"
 )
 """Matches a word, or a shell command that users may copy. Linear time, because a service can return megabytes."""
 
@@ -115,8 +127,11 @@ def column_widths(rows: Sequence[Sequence[str]]) -> list[int]:
 
 def fits(rows: Sequence[Sequence[str]]) -> bool:
     """Return whether the table fits the output's width."""
-    widths = column_widths(rows)
-    return sum(widths) + 2 * (len(widths) - 1) <= out.width
+    return _table_width(column_widths(rows)) <= out.width
+
+
+def _table_width(widths: Sequence[int]) -> int:
+    return sum(widths) + len(_COLUMN_GAP) * (len(widths) - 1)
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
@@ -129,30 +144,40 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
     if not fits(rows):
         widths = [min(MAX_PADDED_WIDTH, width) for width in widths]
         if out.is_screen:
-            excess = sum(widths) + 2 * (len(widths) - 1) - out.width
+            excess = _table_width(widths) - out.width
             widest = max(widths)
-            if 0 < excess <= widest - MAX_PADDED_WIDTH // 2:  # shrinking the widest column is enough
+            spare = widest - MAX_PADDED_WIDTH // 2
+            if 0 < excess <= spare:  # shrinking the widest column is enough
                 widths[widths.index(widest)] -= excess
             return [Text("\n").join(_fold_row(row, widths)) for row in rows]
-    padded = ((cell + " " * (width - cell_len(cell)) for cell, width in zip(row, widths, strict=True)) for row in rows)
-    return [Text("  ".join(row).rstrip()) for row in padded]
+    return [_pad_row(row, widths) for row in rows]
+
+
+def _pad_row(row: Sequence[str], widths: Sequence[int]) -> Text:
+    cells = [cell + " " * (width - cell_len(cell)) for cell, width in zip(row, widths, strict=True)]
+    return Text(_COLUMN_GAP.join(cells).rstrip())
 
 
 def _fold_row(row: Sequence[str], widths: Sequence[int]) -> Iterator[Text]:
     """Yield the lines of one row, keeping each cell in its column where possible."""
+    gap = len(_COLUMN_GAP)
     line = ""
-    start = 0
+    start = 0  # of the current column
     for cell, width in zip(row, widths, strict=True):
         used = cell_len(line)
-        end = start + cell_len(cell)
-        if not start or (end <= out.width and (not line or used + 2 <= start)):
+        fits_in_column = start + cell_len(cell) <= out.width
+        fits_after_line = used + gap + cell_len(cell) <= out.width
+        is_column_free = not line or used + gap <= start
+        is_column_off_screen = start >= out.width
+        if start == 0 or (fits_in_column and is_column_free):
             line += " " * (start - used) + cell
-        elif start >= out.width and used + 2 + cell_len(cell) <= out.width:
-            line += f"  {cell}"
+        elif is_column_off_screen and fits_after_line:
+            line += _COLUMN_GAP + cell
         else:
             yield wrapped(Text(line.rstrip()), out, CONTINUATION_INDENT)
-            line = " " * (start if end <= out.width else CONTINUATION_INDENT) + cell
-        start += width + 2
+            indent = start if fits_in_column else CONTINUATION_INDENT
+            line = " " * indent + cell
+        start += width + gap
     yield wrapped(Text(line.rstrip()), out, CONTINUATION_INDENT)
 
 
@@ -202,8 +227,12 @@ def store_address(store: str | None, servers: list[str] | None) -> str:
 
 def store_options(store: str | None, servers: list[str] | None) -> str:
     """Return the options that select this store, with a leading space, for use in a suggested command."""
-    store_option = f" --store {quote(str(redacted(store)))}" if store else ""
-    return f"{store_option} --servers {quote(join_servers(servers) or '')}" if servers else store_option
+    options = ""
+    if store:
+        options += f" --store {quote(str(redacted(store)))}"
+    if servers:
+        options += f" --servers {quote(','.join(servers))}"
+    return options
 
 
 _IGNORED_SIGNALS = {0, *(getattr(signal, name, 0) for name in ("SIGCHLD", "SIGWINCH"))}  # Windows has neither
@@ -240,14 +269,16 @@ def store_retry_policy(
     def wait(state: tenacity.RetryCallState) -> float:
         return max(0.0, min(jitter(state), end - now()))
 
+    def report_error(state: tenacity.RetryCallState) -> None:
+        error = state.outcome.exception() if state.outcome else ""
+        report(f"Waiting for the store: {error}")
+
     return tenacity.Retrying(
         retry=tenacity.retry_if_exception(lambda exc: isinstance(exc, StoreUnavailable) and not exc.permanent),
         stop=lambda _: now() >= end,
         wait=wait,
         sleep=lambda seconds: pause(signals, seconds),
-        before_sleep=lambda state: report(
-            f"Waiting for the store: {state.outcome.exception() if state.outcome else ''}"
-        ),
+        before_sleep=report_error,
         reraise=True,
     )
 

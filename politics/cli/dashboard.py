@@ -82,7 +82,8 @@ def dashboard(
         raise typer.BadParameter("--host is empty. Give an address, or omit the option")
     configure(LogLevel.INFO, as_json=False)
     with contextlib.ExitStack() as stack, SignalQueue(signal.SIGTERM, signal.SIGINT) as signals:
-        register, parts = stack.enter_context(existing_register(store, servers)), PageParts()
+        register = stack.enter_context(existing_register(store, servers))
+        parts = PageParts()
         where = store_address(store, servers)
         reopen = functools.partial(find_store, store, join_servers(servers))
         pollers = [
@@ -98,12 +99,17 @@ def dashboard(
         except OSError as exc:
             raise typer.BadParameter(f"Cannot listen on --host {host} --port {port}: {bind_error_reason(exc)}") from exc
         stack.enter_context(sources.polling(*pollers))
-        url_host = {"0.0.0.0": socket.gethostname(), "::": socket.gethostname()}.get(host, host)
-        url_host = f"[{url_host}]" if ":" in url_host else url_host
-        out.print(f"dashboard on http://{url_host}:{bound_port}/")
+        out.print(f"dashboard on http://{_url_host(host)}:{bound_port}/")
         with notifying_systemd() as systemd:
             signals.get()
             systemd.notify("STOPPING=1")
+
+
+def _url_host(host: str) -> str:
+    """Return how a URL names the bound address."""
+    if host in ("0.0.0.0", "::"):
+        host = socket.gethostname()
+    return f"[{host}]" if ":" in host else host
 
 
 def _open_job_admin(url: str, stack: contextlib.ExitStack) -> "JobAdmin | None":

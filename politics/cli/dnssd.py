@@ -4,7 +4,7 @@ import json
 from collections.abc import Sequence
 
 from discovery.beacon.dnssd import DnsSdService, browse
-from politics.cli.common import out, print_wrapped
+from politics.cli.common import CONTINUATION_INDENT, out, print_wrapped
 
 
 def list_type(service_type: str, interfaces: Sequence[str] | None, *, as_json: bool) -> None:
@@ -14,14 +14,15 @@ def list_type(service_type: str, interfaces: Sequence[str] | None, *, as_json: b
         out.print(json.dumps([{**vars(service), "properties": dict(service.properties)} for service in found]))
         return
     for service in found:
-        print_wrapped(service.name, 4)
-        print_wrapped(f"  {'  '.join(_endpoints(service))}", 4)
+        print_wrapped(service.name, CONTINUATION_INDENT)
+        print_wrapped("  " + "  ".join(_endpoints(service)), CONTINUATION_INDENT)
         for key, value in service.properties.items():
-            print_wrapped(f"  {key}" if value is None else f"  {key}={value}", 4)
+            entry = key if value is None else f"{key}={value}"
+            print_wrapped(f"  {entry}", CONTINUATION_INDENT)
     if not found:
         print_wrapped(f"no {service_type} services")
 
 
 def _endpoints(service: DnsSdService) -> list[str]:
-    hosts = [service.host, *(f"[{address}]" if ":" in address else address for address in service.addresses)]
-    return [f"{host}:{service.port}" for host in hosts]
+    addresses = [f"[{address}]" if ":" in address else address for address in service.addresses]
+    return [f"{host}:{service.port}" for host in [service.host, *addresses]]

@@ -61,7 +61,7 @@ def doctor(
     configured = bool(store or servers or os.environ.get("POLITICS_STORE"))
     if store is None and not configured:
         store = default_store()  # without the usual notice, because a finding gives it
-    protection = Protection(None, None, None, None)
+    protection = Protection(None, None, None, None)  # the keys come from the environment
     spinner = err.status("checking the store, the network and the workers")
     with (
         spinner,
@@ -72,13 +72,14 @@ def doctor(
         _discover_peers() as network,
         _discover_peers(register) as store_peers,
     ):
-        (discovered, trouble), (peers, _) = network(), store_peers()
+        mdns_peers, mdns_error = network()
+        peers, _ = store_peers()
         announcements, remote_services = services()
         reader = without_creating(register)
         peers = with_current_identity(peers, reader, PollCache(reader))
         before = probe.read_held_leases(reader, peers)
         this_host = normalize_hostname(socket.gethostname())
-        mdns_hosts = {peer.host for peer in discovered} - {this_host}
+        mdns_hosts = {peer.host for peer in mdns_peers} - {this_host}
         all_hosts = {peer.host for peer in peers} - {this_host}
         measured = network_probe.measure_network(
             address_of(register), other_hosts(), len(all_hosts - mdns_hosts), services=remote_services
@@ -88,14 +89,16 @@ def doctor(
         after = probe.read_after_renewal(reader, peers, before)
         found += clocks.check_clocks([*clocks.compare(before, after)])
         found += findings.check_records(probe.unreadable(reader, peers))
-        found += findings.check_peers(peers, probe.identities(reader, peers), "" if peers else trouble)
+        why_no_peers = "" if peers else mdns_error
+        found += findings.check_peers(peers, probe.identities(reader, peers), why_no_peers)
         found += check_keys(protection, announcements)
     if as_json:
         out.print(json.dumps([dataclasses.asdict(item) for item in found]))
     else:
         for item in found:
             print_finding(item)
-    raise typer.Exit(int(any(item.level is Level.DANGER for item in found)))
+    is_dangerous = any(item.level is Level.DANGER for item in found)
+    raise typer.Exit(1 if is_dangerous else 0)
 
 
 @contextlib.contextmanager
@@ -119,7 +122,7 @@ def _is_from_other_host(sighting: Sighting) -> bool:
 @contextlib.contextmanager
 def _count_other_hosts() -> Iterator[Callable[[], int]]:
     """Yield a function that returns from how many other hosts mDNS has delivered a worker's announcement."""
-    senders = dict[str, tuple[str, tuple[str, ...]]]()
+    senders = dict[str, tuple[str, tuple[str, ...]]]()  # announcement name -> (host name, addresses)
 
     def on_sighting(_: Change, sighting: Sighting) -> None:
         peer = parse(sighting.properties)
@@ -171,5 +174,7 @@ def _discover_services(register: Register) -> Iterator[Callable[[], tuple[dict[s
 def print_finding(finding: Finding) -> None:
     """Print a finding on one line, or with a hanging indent on a terminal."""
     level = (f"{finding.level:<6}", COLOURS[finding.level])
-    text = f"{finding.subject}: {finding.text}" + (f" -> {finding.remedy}" if finding.remedy else "")
-    out.print(wrapped(styled(level, f"  {text}"), out, 8))
+    text = f"{finding.subject}: {finding.text}"
+    if finding.remedy:
+        text += f" -> {finding.remedy}"
+    out.print(wrapped(styled(level, f"  {text}"), out, indent=8))

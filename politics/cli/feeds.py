@@ -31,16 +31,20 @@ def list_(
     """
     with existing_register(store, servers) as register:
         found = sorted(FailureStore(register, check_name(feed)).read(), key=lambda item: item.number)
-        is_known = found or register.shard(feed).read(feed)
+        is_known = bool(found or register.shard(feed).read(feed))
     if as_json:
         keys = ("item", "state", "attempts", "who", "error", "at")
         out.print(json.dumps([{key: item.encode()[key] for key in keys} for item in found]))
         return
     header = ("item", "state", "attempts", "worker", "error")
     rows = [(str(item.number), str(item.state), str(item.attempts), item.who or "-", item.error) for item in found]
-    empty_message = "no failed items" if is_known else f"no feed {feed!r} in this store: check the name and --store"
-    for line in aligned([header, *rows]) if rows else [styled(empty_message)]:
-        out.print(line)
+    if rows:
+        for line in aligned([header, *rows]):
+            out.print(line)
+    elif is_known:
+        out.print(styled("no failed items"))
+    else:
+        out.print(styled(f"no feed {feed!r} in this store: check the name and --store"))
 
 
 def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption = None) -> None:
@@ -57,19 +61,18 @@ def retry(feed: FeedArgument, store: StoreOption = None, servers: ServersOption 
     Example: politics feeds retry letters
     """
     with open_store(store, servers) as register:
-        count = sum(
-            item.state is AttemptState.DEAD_LETTERED for item in FailureStore(register, check_name(feed)).read()
-        )
-        number = secrets.token_hex(4)
-        record = (
-            write_orders(register, feed, lambda record: {**record.orders, RETRY_REQUEST_KEY: number}) if count else None
-        )
+        failures = FailureStore(register, check_name(feed)).read()
+        dead_letters = [item for item in failures if item.state is AttemptState.DEAD_LETTERED]
+        request_id = secrets.token_hex(4)
+        record = None
+        if dead_letters:
+            record = write_orders(register, feed, lambda current: {**current.orders, RETRY_REQUEST_KEY: request_id})
         if record is None:
             fail(f"Feed {feed!r} has no dead-lettered items in this store")
         if record.state is State.HELD:
             ask_to_resign(register, feed)  # a new leader starts with the dead-lettered items
     when = "" if record.state is State.HELD else " when the feed next runs"
-    out.print(f"{feed}: items to be retried{when}: {count}")
+    out.print(f"{feed}: items to be retried{when}: {len(dead_letters)}")
 
 
 feeds = (list_, retry)

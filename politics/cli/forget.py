@@ -1,5 +1,6 @@
 """`politics forget`: retire a removed job, replace an unreadable record, drop a future tick, or remove old locks."""
 
+import signal
 import sys
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
@@ -22,6 +23,7 @@ from politics.health.verdict import FIRST_ELECTION_SECONDS
 from politics.ops.command.leases import is_unused
 from politics.ops.overview.control import retire, send_commands, suggest_group
 from politics.ops.overview.groups import GroupPoller, no_discovery
+from politics.ops.overview.row import Row
 from politics.worker.agenda import CANCEL, VOID, format_instant
 from politics.worker.cron.job_list import read_job_list
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
@@ -141,19 +143,25 @@ def _forget_without_record(register: Register, name: str, *, yes: bool) -> None:
     for row in rows:
         if row.store_error:
             raise StoreUnavailable(row.store_error)
-    if rows[0].group == name and rows[0].shards:
+    is_sharded_group = rows[0].group == name and bool(rows[0].shards)
+    if is_sharded_group:
         _retire(register, name, rows[0].shards, yes=yes)
     elif any(row.stopped for row in rows):
         _retire(register, name, [row.lease for row in rows], yes=yes)
     elif has_history(register, name):
         _delete_history(register, name, yes=yes)
-    elif jobs := scheduler_jobs(register, name):
-        example = next((row.group for row in rows if row.orphaned), jobs[0])
-        fail(f"{name!r} is a scheduler that may still be running. Name one of its jobs, such as {example!r}")
-    elif read_job_list(register, name):
-        fail(f"{name!r} is a scheduler whose jobs are all retired. Remove it from any check that names it")
     else:
-        fail(f"No record of {name!r} in this store{suggest_group(register, name)}")
+        fail(_why_nothing_to_forget(register, name, rows))
+
+
+def _why_nothing_to_forget(register: Register, name: str, rows: Sequence[Row]) -> str:
+    jobs = scheduler_jobs(register, name)
+    if jobs:
+        example = next((row.group for row in rows if row.orphaned), jobs[0])
+        return f"{name!r} is a scheduler that may still be running. Name one of its jobs, such as {example!r}"
+    if read_job_list(register, name):
+        return f"{name!r} is a scheduler whose jobs are all retired. Remove it from any check that names it"
+    return f"No record of {name!r} in this store{suggest_group(register, name)}"
 
 
 def _retire(register: Register, name: str, leases: Sequence[LeaseStatus], *, yes: bool) -> None:
@@ -179,25 +187,28 @@ def _delete_history(register: Register, name: str, *, yes: bool) -> None:
 
 def _remove_old(register: Register, pattern: str, seconds: float, *, yes: bool) -> None:
     """Remove the locks that match `pattern` and have been unused for `seconds`."""
-    if with_default_methods(register).remove([]) is None:
+    can_remove = with_default_methods(register).remove([]) is not None
+    if not can_remove:
         print_wrapped("nothing to do: this store expires a record one month after its last write")
         return
     names = [name for name in register.names() or () if fnmatchcase(name, pattern)]
     old = [lock for lock in find_removable(register, names) if is_unused(lock.record, seconds, wall_ms())]
-    locks = f"{len(old):,} {'lock' if len(old) == 1 else 'locks'}"
-    if old and not yes:
-        print_wrapped(f"{locks} of {len(names):,} leases unused for that long, such as {old[0].name!r}")
+    if not old:
+        if not yes:  # stay quiet under cron, which mails any output
+            print_wrapped("no unused locks are that old")
+        return
+    if not yes:
+        noun = "lock" if len(old) == 1 else "locks"
+        print_wrapped(f"{len(old):,} {noun} of {len(names):,} leases unused for that long, such as {old[0].name!r}")
         _confirm("Remove them?", "remove them")
-    if max((lock.free_at for lock in old), default=0.0) > SystemClock().now():
+    if max(lock.free_at for lock in old) > SystemClock().now():
         print_wrapped("waiting for one lease TTL, because an unresponsive holder may still be running")
-    if old:
-        removed = remove(register, old) or 0
-        old_names = [lock.name for lock in old]
-        versions = zip(old_names, register.versions(old_names), strict=True)
-        delete_histories(register, [name for name, version in versions if version is None])  # unless just used again
-        print_wrapped(f"removed: {removed:,} of {len(names):,} leases")
-    elif not yes:  # stay quiet under cron, which mails any output
-        print_wrapped("no unused locks are that old")
+    removed = remove(register, old) or 0
+    old_names = [lock.name for lock in old]
+    versions = zip(old_names, register.versions(old_names), strict=True)
+    gone = [name for name, version in versions if version is None]  # the others have just been used again
+    delete_histories(register, gone)
+    print_wrapped(f"removed: {removed:,} of {len(names):,} leases")
 
 
 def _forget_tick(register: Register, group: str, tick: Tick, where: str, *, yes: bool) -> None:
@@ -222,6 +233,7 @@ def _confirm(question: str, action: str) -> None:
         answer = input(f"{question} [y/N]: ")
     except (EOFError, KeyboardInterrupt) as exc:
         out.print()
-        raise typer.Exit(1 if isinstance(exc, EOFError) else 130) from exc
+        status = 1 if isinstance(exc, EOFError) else 128 + signal.SIGINT
+        raise typer.Exit(status) from exc
     if answer.strip().lower() not in ("y", "yes"):
         raise typer.Exit(1)

@@ -40,10 +40,11 @@ ON_TIME = timedelta(minutes=1)
 def _parse_since(text: str) -> datetime:
     """Parse a duration before now, or an ISO 8601 time, which is in UTC unless it has an offset."""
     try:
-        if "-" in text[1:]:
+        if "-" in text[1:]:  # a date, since a duration can only start with a minus
             moment = datetime.fromisoformat(text)
             return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
-        if (seconds := parse_duration(text, "--since", error=ValueError)) > 0:
+        seconds = parse_duration(text, "--since", error=ValueError)
+        if seconds > 0:
             return datetime.now(UTC) - timedelta(seconds=seconds)
     except (ValueError, OverflowError):
         pass
@@ -86,11 +87,11 @@ def history(
 
     Example: politics history billing --servers localhost:11211
     """
-    name = name and shorten_name(name)
+    if name:
+        name = shorten_name(name)
     with existing_register(store, servers) as register:
         runs = _all_runs(register) if name is None else run_history(name, store=register)
-        matching = [run for run in runs if not failed or outcome_label(run) in (FAILED, INTERRUPTED)]
-        matching = [run for run in matching if since is None or run.started >= since][:limit]
+        matching = _select(runs, failed=failed, since=since)[:limit]
         if as_json:
             out.print(json.dumps([run.to_json() for run in matching]))
         if not runs and name is not None and _is_unknown(register, name):
@@ -99,9 +100,13 @@ def history(
         return
     subject = "" if name is None else f" of {name}"
     if matching:
-        has_other_names = any(run.group != name for run in runs)
-        lines = render_runs(matching, scheduler=(name or "") if has_other_names else None)
-        out.print(Text("\n").join(one_screen(lines) if out.is_screen and limit is None else lines))
+        if any(run.group != name for run in runs):  # a scheduler's jobs, or the whole store
+            lines = render_runs(matching, scheduler=name or "")
+        else:
+            lines = render_runs(matching)
+        if out.is_screen and limit is None:
+            lines = one_screen(lines)
+        out.print(Text("\n").join(lines))
     elif runs:
         out.print(f"none of the {len(runs)} recorded runs{subject} matches")
     else:
@@ -115,6 +120,15 @@ def _all_runs(register: Register) -> list[RunRecord]:
         fail("This store cannot list its groups. Pass a NAME, which `politics status` shows")
     runs = [run for name in names if not is_failure_record(name) for run in read_history(register, name)]
     return sorted(runs, key=lambda run: run.started, reverse=True)
+
+
+def _select(runs: list[RunRecord], *, failed: bool, since: datetime | None) -> list[RunRecord]:
+    """Apply `--failed` and `--since`."""
+    if failed:
+        runs = [run for run in runs if outcome_label(run) in (FAILED, INTERRUPTED)]
+    if since is not None:
+        runs = [run for run in runs if run.started >= since]
+    return runs
 
 
 def _is_unknown(register: Register, name: str) -> bool:
@@ -132,7 +146,8 @@ def render_runs(runs: list[RunRecord], scheduler: str | None = None) -> list[Tex
     titles = [title for title in rows[0] if any(row[title] for row in rows)]
 
     def table() -> list[list[str]]:
-        return [titles, *([row[title] for title in titles] for row in rows)]
+        body = [[row[title] for title in titles] for row in rows]
+        return [titles, *body]
 
     for title in MOVABLE_COLUMNS:
         if title in titles and out.is_screen and not fits(table()):
@@ -140,7 +155,9 @@ def render_runs(runs: list[RunRecord], scheduler: str | None = None) -> list[Tex
     heading, *lines = aligned(table())
     heading.stylize("bold")
     for run, row, line in zip(runs, rows, lines, strict=True):
-        if note := _note(run, {title: cell for title, cell in row.items() if title not in titles}):
+        removed = {title: cell for title, cell in row.items() if title not in titles}
+        note = _note(run, removed)
+        if note:
             line.append("\n").append_text(wrapped(styled(f"  {note}"), out, CONTINUATION_INDENT))
         line.stylize(OUTCOME_STYLES.get(run.outcome, ""))
     return [heading, *lines]
@@ -150,9 +167,9 @@ def one_screen(lines: list[Text]) -> list[Text]:
     """Return the titles and as many runs as fit on the terminal, with a hint if there are more."""
     heights = [len(screen_lines(line)) for line in lines]
     room = out.size.height - 2  # for the command and the next prompt
-    if sum(heights) <= room or len(lines) == 2:
+    shown = 2  # at least the titles and one run
+    if sum(heights) <= room or len(lines) == shown:
         return lines
-    shown = 2
     while sum(heights[: shown + 1]) < room:
         shown += 1
     return [*lines[:shown], Text(f"{len(lines) - shown} more. To list all, add -n {len(lines) - 1}")]
@@ -168,10 +185,11 @@ def _note(run: RunRecord, removed: dict[str, str]) -> str:
 
 def _cells(run: RunRecord, scheduler: str | None) -> dict[str, str]:
     """Return a run's cells by title. A terminal gets shorter times and job names than a pipe."""
+    started_title = "started (UTC)" if out.is_screen else "started"
     count = "" if run.count == 1 else f" ({run.count or 'many'})"
     job = run.group.removeprefix(f"{scheduler}/") if out.is_screen else run.group
     return {
-        "started (UTC)" if out.is_screen else "started": _format_time(run.started),
+        started_title: _format_time(run.started),
         "job": "" if scheduler is None else job,
         "outcome": outcome_label(run) + count,
         "duration": "" if run.outcome == SKIPPED else format_run_time(run.seconds),
@@ -186,4 +204,6 @@ def _cells(run: RunRecord, scheduler: str | None) -> dict[str, str]:
 def _format_time(moment: datetime) -> str:
     if not out.is_screen:
         return f"{moment:%Y-%m-%dT%H:%M:%SZ}"
-    return f"{moment:%b %d %H:%M:%S}" if moment.year == datetime.now(UTC).year else f"{moment:%Y-%m-%d %H:%M:%S}"
+    if moment.year == datetime.now(UTC).year:
+        return f"{moment:%b %d %H:%M:%S}"
+    return f"{moment:%Y-%m-%d %H:%M:%S}"

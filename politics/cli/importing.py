@@ -38,7 +38,8 @@ def import_target(target: str, is_valid: Callable[[object], bool], expected: str
     found = getattr(module, name, None)
     if is_valid(found):
         return found
-    if command := _command_for(found):
+    command = _command_for(found)
+    if command:
         raise typer.BadParameter(f"{name} in {location} is not {expected}. Run: politics {command} {target}")
     problem = "does not exist" if found is None else f"is not {expected}"
     raise typer.BadParameter(f"{name} in {location} {problem}. Available: {', '.join(available) or 'none'}")
@@ -68,7 +69,8 @@ def _only_choice(module: ModuleType, available: list[str], location: str, expect
     if names:
         raise typer.BadParameter(f"{location} has {', '.join(names)}. Name one, as in {location}:{names[0]}")
     for name, value in vars(module).items():
-        if command := _command_for(value):
+        command = _command_for(value)
+        if command:
             raise typer.BadParameter(f"{name} in {location} is not {expected}. Run: politics {command} {location}")
     raise typer.BadParameter(f"{location} does not have {expected} at its top level")
 
@@ -82,11 +84,10 @@ def _is_only_a_base(value: object, others: list[object]) -> bool:
 
 def _command_for(found: object) -> str:
     """Return the command that runs this object, or "". It compares names, because `Jobs` needs an extra."""
-    is_class = isinstance(found, type)
     cls = found if isinstance(found, type) else type(found)
     ours = [base for base in cls.__mro__ if base.__module__.partition(".")[0] == "politics"]
     names = {base.__name__ for base in ours}
-    if is_class:
+    if isinstance(found, type):
         is_worker = cls not in ours and not names.isdisjoint({"GroupWorker", "ShardWorker"})
         return "run" if is_worker else ""
     if "Scheduler" in names:
@@ -110,7 +111,9 @@ def import_application(location: str) -> ModuleType:
             importlib.import_module("django").setup()
             module = _import(location)
     reenable_logging()
-    if len(copies := _loaded_from(Path(getattr(module, "__file__", None) or location))) > 1:
+    file = getattr(module, "__file__", None) or location
+    copies = _loaded_from(Path(file))
+    if len(copies) > 1:
         names = sorted((copy.__name__ for copy in copies), key=len)
         log.warning(
             "%s was imported twice, as %s, so jobs added to the other copy will not run: use %s as the target",
@@ -144,15 +147,17 @@ def _import_file(path: Path) -> ModuleType:
     package = _import_package(path)
     # As with `python file.py`, let the file import its siblings.
     sys.path.insert(0, str(path.parent))
-    if loaded := _loaded_from(path):  # by an earlier target, or by its package's __init__.py
+    loaded = _loaded_from(path)
+    if loaded:  # by an earlier target, or by its package's __init__.py
         sys.modules.setdefault(path.stem, loaded[0])
         return loaded[0]
     try:
         return _execute(path, package)
     except ImportError as exc:
-        own_package = isinstance(exc, ModuleNotFoundError) and exc.name == _root_package(path)
+        needs_own_package = isinstance(exc, ModuleNotFoundError) and exc.name == _root_package(path)
         # Python reports a relative import in a script as a plain `ImportError`, which only its text identifies.
-        if "no known parent package" not in str(exc) and not own_package:
+        is_relative_import = "no known parent package" in str(exc)
+        if not is_relative_import and not needs_own_package:
             raise
         return _import_as_package_member(path)
 
@@ -164,7 +169,8 @@ def _execute(path: Path, package: str) -> ModuleType:
         del names[0]  # in app/app.py, `app` is the package
     # Prefer the bare name: it is part of logger names, and of the class names that peers exchange.
     relative_imports = re.search(rb"^[ \t]*from +\.", path.read_bytes(), re.MULTILINE)
-    spec = importlib.util.spec_from_file_location(names[-1 if relative_imports else 0], path)
+    module_name = names[-1] if relative_imports else names[0]
+    spec = importlib.util.spec_from_file_location(module_name, path)
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -184,7 +190,8 @@ def _execute(path: Path, package: str) -> ModuleType:
 
 def _import_package(path: Path) -> str:
     """Import the package that contains the file, and return its name; "" if there is none that can be imported."""
-    if package := _package_of(path):
+    package = _package_of(path)
+    if package:
         try:
             importlib.import_module(package)
         except Exception as exc:  # noqa: BLE001 - the file may work without its package
@@ -195,38 +202,57 @@ def _import_package(path: Path) -> str:
 
 def _package_of(path: Path) -> str:
     """Return the dotted name under which the file's directory is importable, or ""."""
-    for top in sorted(path.parents, key=lambda directory: not (directory / "__init__.py").is_file()):
+    regular_packages_first = sorted(path.parents, key=lambda directory: not _has_init_file(directory))
+    for top in regular_packages_first:
         parts = path.parent.relative_to(top.parent).parts
         if not parts or not all(part.isidentifier() for part in parts):
             continue
-        if (path.parent / f"{top.name}.py").is_file() and not (top / "__init__.py").is_file():
+        if (path.parent / f"{top.name}.py").is_file() and not _has_init_file(top):
             continue  # in mailer/mailer.py, `import mailer` means the file
         with contextlib.suppress(ValueError):  # an imported module of this name has no spec
-            spec = importlib.util.find_spec(top.name)
-            if spec and top.resolve() in (Path(entry).resolve() for entry in spec.submodule_search_locations or ()):
+            if _is_importable(top):
                 return ".".join(parts)
     return ""
 
 
+def _is_importable(directory: Path) -> bool:
+    """Return whether importing the directory's name would find this directory."""
+    spec = importlib.util.find_spec(directory.name)
+    if spec is None:
+        return False
+    locations = spec.submodule_search_locations or ()
+    return directory.resolve() in (Path(location).resolve() for location in locations)
+
+
+def _has_init_file(directory: Path) -> bool:
+    return (directory / "__init__.py").is_file()
+
+
 def _root_package(path: Path) -> str:
     """Return the name of the outermost package that contains the file, or ""."""
-    packages = [*itertools.takewhile(lambda directory: (directory / "__init__.py").is_file(), path.parents)]
+    packages = [*itertools.takewhile(_has_init_file, path.parents)]
     return packages[-1].name if packages else ""
 
 
 def _loaded_from(path: Path) -> list[ModuleType]:
     """Return the distinct modules that were imported from this file."""
-    modules = {id(entry): entry for entry in tuple(sys.modules.values()) if type(entry) is ModuleType}.values()
-    files = ((entry, Path(str(vars(entry).get("__file__")))) for entry in modules)
-    return [entry for entry, file in files if file.name == path.name and file.resolve() == path.resolve()]
+    # Any attribute access can make a lazy module load, hence `type` and `vars`.
+    modules_by_id = {id(entry): entry for entry in tuple(sys.modules.values()) if type(entry) is ModuleType}
+    found = []
+    for module in modules_by_id.values():
+        file = Path(str(vars(module).get("__file__")))
+        if file.name == path.name and file.resolve() == path.resolve():
+            found.append(module)
+    return found
 
 
 def _import_as_package_member(path: Path) -> ModuleType:
     """Import a file as part of its directory's package, so that `from . import other` works."""
-    root = path.parent
-    name = path.stem
-    while name == path.stem or (root / "__init__.py").is_file():
-        root, name = root.parent, f"{root.name}.{name}"
+    name = f"{path.parent.name}.{path.stem}"  # its own directory counts even without an __init__.py
+    root = path.parent.parent
+    while _has_init_file(root):
+        name = f"{root.name}.{name}"
+        root = root.parent
     sys.path.insert(0, str(root))
     return importlib.import_module(name)
 
@@ -238,6 +264,7 @@ def _import_module(name: str) -> ModuleType:
     try:
         return importlib.import_module(name)
     except ModuleNotFoundError as exc:
-        if exc.name is None or not f"{name}.".startswith(f"{exc.name}."):
+        is_target_or_parent = exc.name is not None and f"{name}.".startswith(f"{exc.name}.")
+        if not is_target_or_parent:
             raise
         raise typer.BadParameter(f"No module {name} in the current directory or the installed packages") from exc

@@ -62,8 +62,9 @@ def require_watchdog(alternative: str) -> None:
 
 def signals_to_handle() -> Sequence[int]:
     """Return the signals to handle, excluding those that the parent set to be ignored, as nohup(1) does."""
-    passed_on = [signal.Signals[name] for name in FORWARDED_SIGNALS]
-    return [*(n for n in passed_on if signal.getsignal(n) is not signal.SIG_IGN), signal.SIGCHLD]
+    forwarded = [signal.Signals[name] for name in FORWARDED_SIGNALS]
+    not_ignored = [number for number in forwarded if signal.getsignal(number) is not signal.SIG_IGN]
+    return [*not_ignored, signal.SIGCHLD]
 
 
 @contextlib.contextmanager
@@ -110,9 +111,9 @@ def run_while(
     now = SystemClock().now()
     end = float("inf") if time_limit is None else now + time_limit
     try:
-        child = RunningCommand(
-            command, os.environ | variables, min(end + GRACE_SECONDS, now + held.remaining() - ttl / 6), mark
-        )
+        environment = os.environ | variables
+        kill_at = min(end + GRACE_SECONDS, _lease_deadline(now, held, ttl))
+        child = RunningCommand(command, environment, kill_at, mark)
     except TimeoutError:
         print_error(f"{held.name}: not renewed in time, so the command was not started")
         return EXIT_LEASE_LOST
@@ -136,33 +137,44 @@ def start_error(command: Sequence[str], exc: OSError) -> typer.Exit:
     return typer.Exit(EXIT_NOT_FOUND if isinstance(exc, FileNotFoundError) else EXIT_NOT_EXECUTABLE)
 
 
+def _lease_deadline(now: float, held: Held, ttl: float) -> float:
+    """Return when the watchdog must kill the command, unless the lease is renewed first."""
+    # Kill while a sixth of the lease remains. A tenth was too late on a loaded host.
+    return now + held.remaining() - ttl / 6
+
+
+def _is_lost_or_expiring(held: Held, ttl: float) -> bool:
+    return held.lost.is_set() or held.remaining() < ttl / 3
+
+
 def _supervise(child: RunningCommand, held: Held, ttl: float, signals: SignalQueue, end: float) -> int | None:
     """Wait for the command, stopping it at `end` (a `SystemClock` time) or when `held` is lost.
 
     Returns its exit code, or None if it had to be stopped.
     """
-    # Kill while a sixth of the lease remains. A tenth was too late on a loaded host.
     clock = SystemClock()
     stop_requested = False
-    until = float("inf")
+    kill_at = float("inf")
     while (status := child.poll()) is None:
-        late = clock.now() >= end
-        until = min(end + GRACE_SECONDS, clock.now() + held.remaining() - ttl / 6)
-        child.set_deadline(until)
-        if not stop_requested and (late or held.lost.is_set() or held.remaining() < ttl / 3):
+        is_over_time = clock.now() >= end
+        kill_at = min(end + GRACE_SECONDS, _lease_deadline(clock.now(), held, ttl))
+        child.set_deadline(kill_at)
+        if not stop_requested and (is_over_time or _is_lost_or_expiring(held, ttl)):
             stop_requested = True
-            why = "time limit exceeded" if late else held.reason
+            why = "time limit exceeded" if is_over_time else held.reason
             why = why or f"not renewed, {held.remaining():.1f} s left"
             child.send(signal.SIGTERM)
             child.send(signal.SIGCONT)
             print_error(f"{held.name}: stopping the command: {why}")
+        seconds_left = max(0.05, end - clock.now())  # never 0, or the loop would spin after the time limit
         with contextlib.suppress(queue.Empty):
-            _forward_signal(signals.get(timeout=min(ttl / 20, max(0.05, end - clock.now()))), child)
-    # The watchdog may have killed it.
-    late = clock.now() >= until
-    if late and not stop_requested:
+            _forward_signal(signals.get(timeout=min(ttl / 20, seconds_left)), child)
+    if stop_requested:
+        return None
+    if clock.now() >= kill_at:  # the watchdog may have killed it
         print_error(f"{held.name}: not renewed in time, so the command was killed")
-    return None if stop_requested or late else status
+        return None
+    return status
 
 
 def _forward_signal(number: int, child: RunningCommand) -> None:
@@ -177,12 +189,12 @@ def _wait_for_background(child: RunningCommand, held: Held, ttl: float, signals:
     end = clock.now() + GRACE_SECONDS
     pause = 0.005
     while child.has_leftovers():
-        if clock.now() >= end or held.lost.is_set() or held.remaining() < ttl / 3:
+        if clock.now() >= end or _is_lost_or_expiring(held, ttl):
             print_error(
                 f"{held.name}: killing processes left in the background. Use setsid for those that must survive"
             )
             return
-        child.set_deadline(clock.now() + held.remaining() - ttl / 6)
+        child.set_deadline(_lease_deadline(clock.now(), held, ttl))
         pause = min(2 * pause, ttl / 20, 0.2)
         with contextlib.suppress(queue.Empty):
             _forward_signal(signals.get(timeout=pause), child)

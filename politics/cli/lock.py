@@ -233,6 +233,7 @@ class _LockedRun:
     def _wait_for(
         self, target: Lock, signals: SignalQueue, wait: float | None, store_timeout: float | None
     ) -> LeaseTerm:
+        """Wait up to `wait` seconds for the lock, and up to `store_timeout` for an unreachable store."""
         max_outage = store_timeout
         if max_outage is None and wait is None:
             max_outage = self._once_per  # by then cron has started the next run
@@ -342,13 +343,16 @@ class InterruptibleWait(WaitStrategy):
         if self._store_only and not trouble:
             raise LockHeld
         store_down = trouble is not None
-        if store_down is not self._store_down:
+        has_switched = store_down != self._store_down
+        if has_switched:
             self._state_since = self._clock.now()
         if trouble and self._max_outage and self._clock.now() - self._state_since >= self._max_outage:
             raise trouble
-        if store_down is not self._store_down and not self._once and (store_down or not self._quiet):
-            what = f"the store: {trouble}" if store_down else f"{name}: it is held, or is new in this store"
-            print_error(f"Waiting for {what}")
+        if has_switched and not self._once:
+            if store_down:
+                print_error(f"Waiting for the store: {trouble}")
+            elif not self._quiet:
+                print_error(f"Waiting for {name}: it is held, or is new in this store")
         self._store_down = store_down
 
 
@@ -366,5 +370,8 @@ def hold_until(term: LeaseTerm, until: float, signals: SignalQueue) -> None:
     """Hold the lease until `until` (a `SystemClock` time), unless it is lost or a signal arrives first."""
     clock = SystemClock()
     with contextlib.suppress(typer.Exit):
-        while not term.lost.is_set() and (left := until - clock.now()) > 0:
+        while not term.lost.is_set():
+            left = until - clock.now()
+            if left <= 0:
+                return
             pause(signals, min(left, 0.25))

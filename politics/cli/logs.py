@@ -69,7 +69,8 @@ class LineFormatter(logging.Formatter):
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides logging.Formatter
         """Escape this library's messages to one line, and leave the application's unchanged."""
         line = super().formatMessage(record)
-        return _escaped(line, keep="") if record.name.partition(".")[0] in LOGGER_PREFIXES else line
+        is_ours = record.name.partition(".")[0] in LOGGER_PREFIXES
+        return _escaped(line, keep="") if is_ours else line
 
     def formatException(self, *exc_info: Any) -> str:  # noqa: N802
         """Escape the traceback, keeping its line breaks."""
@@ -135,17 +136,16 @@ class LossyFile(io.FileIO):
         """Write or drop part of `data`, and return the number of bytes consumed."""
         data = memoryview(data).cast("B")[:MAX_WRITE_BYTES]
         try:
-            # On Windows, select() only works on sockets.
-            if (
-                sys.platform != "win32"
-                and not select.select([], [self], [], 0.0 if self._failed else FULL_PIPE_TIMEOUT_SECONDS)[1]
-            ):
-                raise OSError("the pipe is full and is not being read")
+            if sys.platform != "win32":  # there, select() only works on sockets
+                timeout = 0.0 if self._failed else FULL_PIPE_TIMEOUT_SECONDS
+                _, writable, _ = select.select([], [self], [], timeout)
+                if not writable:
+                    raise OSError("the pipe is full and is not being read")
             return super().write(data) or 0
         except OSError as exc:
-            failed = self._failed
+            is_first_error = not self._failed
             self._failed = True
-            if not failed:
+            if is_first_error:
                 self._on_error(exc)
             return len(data)
 
@@ -165,8 +165,9 @@ def _make_lossy(stream: Any, on_error: Callable[[OSError], object] = lambda _: N
     if stream not in (sys.__stdout__, sys.__stderr__) or not isinstance(stream, io.TextIOWrapper):
         return stream  # redirected, or None
     stream.flush()
+    writer_class = FlushingWriter if stream.write_through else io.BufferedWriter
     return io.TextIOWrapper(
-        (FlushingWriter if stream.write_through else io.BufferedWriter)(LossyFile(stream.fileno(), on_error)),
+        writer_class(LossyFile(stream.fileno(), on_error)),
         encoding=stream.encoding,
         errors=stream.errors,
         line_buffering=True,  # otherwise a job's output reaches the journal only after 8 KB
@@ -232,7 +233,7 @@ def application_logging(level: LogLevel | None, *, as_json: bool) -> Iterator[No
 
 @contextlib.contextmanager
 def _json_from_the_first_record(default: logging.Handler) -> Iterator[None]:
-    """Complete the handlers before each record of the block, which may set up logging and then log on import."""
+    """Switch the console to JSON before each record is made, since an import may set up logging and log at once."""
     make_record = logging.getLogRecordFactory()
     is_loading = True
 
@@ -241,7 +242,8 @@ def _json_from_the_first_record(default: logging.Handler) -> Iterator[None]:
             _complete_handlers(default, as_json=True)
         return make_record(*args, **kwargs)
 
-    # An application may subclass the factory, which is normally the class `LogRecord`.
+    # An application may subclass the factory, which is normally the class `LogRecord`. With `__mro_entries__`,
+    # a class statement that names our function as its base inherits from the original factory instead.
     vars(complete_and_make_record)["__mro_entries__"] = lambda _bases: (make_record,)
     logging.setLogRecordFactory(complete_and_make_record)
     try:
@@ -279,7 +281,7 @@ def _is_python_default(handler: logging.Handler) -> bool:
         type(handler) is logging.StreamHandler
         and handler.stream is sys.stderr
         and type(handler.formatter) is logging.Formatter
-        and handler.formatter._fmt == logging.BASIC_FORMAT
+        and handler.formatter._fmt == logging.BASIC_FORMAT  # a Formatter has no public way to read its format
         and handler.level == logging.NOTSET
         and not handler.filters
     )
@@ -287,6 +289,8 @@ def _is_python_default(handler: logging.Handler) -> bool:
 
 def reenable_logging() -> None:
     """Undo an application's `logging.disable` for this library's loggers only."""
-    if disabled := logging.root.manager.disable:
+    disabled_up_to = logging.root.manager.disable  # `logging.disable` has no getter
+    if disabled_up_to:
         logging.disable(logging.NOTSET)
-        logging.root.setLevel(max(logging.root.level, disabled + 1))
+        # The application's loggers inherit the root's level and stay quiet. Ours have their own (see `_set_level`).
+        logging.root.setLevel(max(logging.root.level, disabled_up_to + 1))

@@ -29,14 +29,16 @@ class _OnceCreated:
         return str(vars(adapter_of(self._register))["path"])
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._missing if is_missing(self._register) else self._register, name)
+        current = self._missing if is_missing(self._register) else self._register
+        return getattr(current, name)
 
 
 def is_missing(register: Register) -> bool:
     """Return whether `register` is an SQLite file that does not exist."""
     try:
-        if isinstance(store := adapter_of(register), SQLiteRegister):
-            store.path.stat()
+        adapter = adapter_of(register)
+        if isinstance(adapter, SQLiteRegister):
+            adapter.path.stat()
     except OSError as exc:  # the register reports other errors itself, with a fix
         return isinstance(exc, FileNotFoundError)
     return False
@@ -53,6 +55,7 @@ def without_creating(register: Register) -> Register:
 def existing_register(store: str | None, servers: list[str] | None) -> Iterator[Register]:
     """Like `open_store`, but report a missing SQLite file instead of creating it."""
     with open_store(store, servers) as register:
-        if isinstance(adapter := adapter_of(register), SQLiteRegister) and is_missing(register):
+        adapter = adapter_of(register)
+        if isinstance(adapter, SQLiteRegister) and is_missing(register):
             print_error(f"{adapter.path} does not exist. Check the path, or start a worker")
         yield without_creating(register)

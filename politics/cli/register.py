@@ -224,7 +224,8 @@ def _server_signals() -> set[int]:
 
     numbers = set[int](signal.valid_signals()) - {signal.Signals[name] for name in _NOT_FORWARDED}
     with contextlib.suppress(termios.error):  # not a terminal
-        if termios.tcgetattr(2)[3] & termios.TOSTOP:  # our own log lines would raise SIGTTOU
+        local_modes = termios.tcgetattr(2)[3]  # of stderr
+        if local_modes & termios.TOSTOP:  # our own log lines would raise SIGTTOU
             numbers.discard(signal.SIGTTOU)
     return numbers
 

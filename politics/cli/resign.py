@@ -56,11 +56,13 @@ def resign(
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
         leader = ask_to_resign(register, group)
         if leader is None:
-            fail(f"Group {group!r} has no leader{'' if look(register, group) else suggest_group(register, group)}")
+            suggestion = "" if look(register, group) else suggest_group(register, group)
+            fail(f"Group {group!r} has no leader{suggestion}")
         print_wrapped(f"asked {leader} to hand over {group} …")
         end = now() + timeout
+        with_retries = store_retry_policy(signals, end, MAX_RETRY_SECONDS, report_once)
         while now() < end:
-            record = store_retry_policy(signals, end, MAX_RETRY_SECONDS, report_once)(look, register, group)
+            record = with_retries(look, register, group)
             if record is None or record.state is not State.HELD or record.fence != leader.fence:
                 print_wrapped(f"{leader} has handed over")
                 return

@@ -16,10 +16,12 @@ from discovery.rings import ANY_SERVICE, BROADCAST, PORT, RingFinger, RingServer
 from discovery.rings.registration import services_in
 from discovery.signals import SignalQueue
 from discovery.tuples.requests import EventStream
-from politics.cli.common import bind_error_reason, fail, out, print_wrapped
+from politics.cli.common import CONTINUATION_INDENT, bind_error_reason, fail, out, print_wrapped
 from politics.cli.leased_command import notifying_systemd
 from politics.cli.options import with_option_groups
 from politics.cli.tls import ServerTLSOptions
+
+_LOOKUP_SECONDS = 2
 
 
 @with_option_groups
@@ -60,19 +62,20 @@ def ring(
     try:
         if listing:
             with Client(tls=tls) as client:
-                print_services(
-                    services_by_host(RingFinger(host or [BROADCAST, "localhost"], port, client=client)), as_json
-                )
+                finger = RingFinger(host or [BROADCAST, "localhost"], port, client=client)
+                print_services(services_by_host(finger), as_json)
         else:
             if len(host or []) > 1:
                 raise typer.BadParameter("A ring binds one interface or all of them. Pass --host at most once")
-            serve(RingServer(port=port, host=host[0] if host else "", access=Access(access), tls=tls), verbose)
+            bind_address = host[0] if host else ""
+            serve(RingServer(port=port, host=bind_address, access=Access(access), tls=tls), verbose)
     except (BadAccessRule, ValueError) as exc:
         raise typer.BadParameter(str(exc)) from exc
     except DiscoveryError as exc:
         fail(exc)
     except OSError as exc:
-        fail(f"Cannot listen on port {port} of {host[0] if host else 'this host'}: {bind_error_reason(exc)}")
+        where = host[0] if host else "this host"
+        fail(f"Cannot listen on port {port} of {where}: {bind_error_reason(exc)}")
 
 
 def serve(server: RingServer, verbose: bool) -> None:
@@ -93,21 +96,27 @@ def print_changes(events: EventStream) -> None:
         if event.missed:
             out.print(f"({event.missed} changes were dropped)")
         if event.kind in words:
-            out.print(f"{words[event.kind]} {'  '.join(describe(event.tuple).values())}")
+            service = "  ".join(describe(event.tuple).values())
+            out.print(f"{words[event.kind]} {service}")
 
 
 def services_by_host(finger: RingFinger) -> dict[str, list[dict[str, str]]]:
     """Return the services in all rings, grouped by the host that provides them."""
     by_host: dict[str, list[dict[str, str]]] = {}
-    for ring in list(finger.rings()) or [finger.lookup_ring_any(2)]:
+    rings = list(finger.rings())
+    if not rings:
+        rings = [finger.lookup_ring_any(_LOOKUP_SECONDS)]  # raises if there is still none
+    for ring in rings:
         for service in services_in(ring):
-            host = address_of(service[2]).host if isinstance(service[2], Proxy) else ring.address.host
+            _, _, target, _ = service
+            host = address_of(target).host if isinstance(target, Proxy) else ring.address.host
             by_host.setdefault(host, []).append(describe(service))
         for offer in offers_in(ring):
             app, name, url, description = offer.service
             address = remote_address(url)
             found = {"name": str(ServiceURL(app, name)), "address": url, "description": description}
-            by_host.setdefault(address.host if address else ring.address.host, []).append(found)
+            host = address.host if address else ring.address.host
+            by_host.setdefault(host, []).append(found)
     return dict(sorted(by_host.items()))
 
 
@@ -126,6 +135,7 @@ def print_services(by_host: dict[str, list[dict[str, str]]], as_json: bool) -> N
     for host, found in by_host.items():
         out.print(host)
         for service in found:
-            print_wrapped(f"  {'  '.join(filter(None, service.values()))}", 4)
+            cells = [cell for cell in service.values() if cell]
+            print_wrapped("  " + "  ".join(cells), CONTINUATION_INDENT)
     if not by_host:
         out.print("no services")

@@ -71,13 +71,15 @@ def next(  # noqa: A001 - the command's name
         for pitfall in rules.schedule.surprises:
             print_error(f"{rules.group}: {pitfall}")
     streams = [_ticks(rules, begin) for rules in schedules]
-    found = list(itertools.islice(heapq.merge(*streams, key=lambda pair: pair[0]), number))
+    in_time_order = heapq.merge(*streams, key=lambda pair: pair[0])
+    found = list(itertools.islice(in_time_order, number))
     if as_json:
         out.print(json.dumps([format_instant(tick) for tick, _ in found]))
         return
     several = len(schedules) > 1
-    for line in aligned([_row(tick, rules, named=several) for tick, rules in found]) if found else ():
-        out.print(line)
+    if found:
+        for line in aligned([_row(tick, rules, named=several) for tick, rules in found]):
+            out.print(line)
     if len(found) < number:
         print_wrapped("no more ticks")
     for rules in schedules:
@@ -87,9 +89,8 @@ def next(  # noqa: A001 - the command's name
 
 
 def _ticks(rules: TickPolicy, begin: int) -> Iterator[tuple[int, TickPolicy]]:
-    return (
-        (tick, rules) for tick in itertools.takewhile(lambda tick: tick < YEAR_9999_MS, rules.schedule.after(begin))
-    )
+    ticks = itertools.takewhile(lambda tick: tick < YEAR_9999_MS, rules.schedule.after(begin))
+    return ((tick, rules) for tick in ticks)
 
 
 def parse_instant(text: str, option: str) -> int:
@@ -116,7 +117,8 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
         BadPolicy: the expression or time zone is invalid.
         typer.BadParameter: the target does not exist or has no schedule.
     """
-    if ":" not in target and (" " in target.strip() or target.startswith("@")):
+    is_cron_expression = ":" not in target and (" " in target.strip() or target.startswith("@"))
+    if is_cron_expression:
         return [TickPolicy(target, Cron(target, timezone or "UTC"))]
     if ":" not in target and not target.endswith(".py"):
         raise typer.BadParameter(
@@ -135,10 +137,11 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
         return [job.rules for job in worker.jobs.values()]
     if isinstance(worker, ShardWorker):
         raise typer.BadParameter(f"{target} has no schedule: a ShardWorker runs continuously")
-    if (rules := worker._tick_rules) is None:
+    rules = worker._tick_rules
+    if rules is None:
+        seconds = to_seconds(worker.iteration_length, "iteration_length")
         raise typer.BadParameter(
-            f"{target} has no schedule: it runs every {to_seconds(worker.iteration_length, 'iteration_length'):g} s, "
-            "counted from its first election"
+            f"{target} has no schedule: it runs every {seconds:g} s, counted from its first election"
         )
     return [rules]
 
@@ -146,15 +149,12 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
 def _row(tick: int, rules: TickPolicy, *, named: bool) -> tuple[str, ...]:
     """Return a tick's cells: local time, UTC, time remaining and, if `named`, the job."""
     local_time = to_datetime(tick).astimezone(rules.schedule.zone)
-    millis = f"{local_time:.%f}"[:4] if tick % 1000 else ""
+    millis = tick % 1000
+    fraction = f".{millis:03}" if millis else ""
     left = (tick - wall_ms()) / 1000
     relative = f"in {format_duration(left)}" if left >= 0 else f"{format_duration(-left)} ago"
-    return (
-        f"{local_time:%a %Y-%m-%d %H:%M:%S}{millis} {local_time:%Z}",
-        format_instant(tick),
-        relative,
-        *[rules.group] * named,
-    )
+    cells = (f"{local_time:%a %Y-%m-%d %H:%M:%S}{fraction} {local_time:%Z}", format_instant(tick), relative)
+    return (*cells, rules.group) if named else cells
 
 
 def pause(group: GroupArgument, store: StoreOption = None, servers: ServersOption = None) -> None:

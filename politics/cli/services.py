@@ -19,7 +19,7 @@ from discovery.remote.address import SCHEME
 from discovery.signals import SignalQueue
 from election.durations import format_duration
 from politics.cli.borrowed import borrowed_address
-from politics.cli.common import fail, out, print_error, print_wrapped
+from politics.cli.common import CONTINUATION_INDENT, fail, out, print_error, print_wrapped
 from politics.cli.dnssd import list_type
 from politics.cli.durations import DURATION, duration
 from politics.cli.options import with_option_groups
@@ -66,7 +66,9 @@ def services(
                 reporting = (registry.watch_providers(), as_json, signals)
                 threading.Thread(target=print_changes, args=reporting, name="report", daemon=True).start()
                 number = signals.get()
-            raise typer.Exit(128 + number if number else 1)
+            if number == 0:  # not a signal: stdout was closed
+                raise typer.Exit(1)
+            raise typer.Exit(128 + number)
         registry.providers()  # a listing makes the registry repeat its query, in case a reply is lost
         threading.Event().wait(BROWSE_SECONDS)
         rows = [describe_service(provider) for provider in registry.providers(loans=True)]
@@ -132,7 +134,8 @@ def call(
         try:
             # `getattr` would also find the proxy's own attributes, such as `__class__`.
             result = type(found).__getattr__(found, method)(*values)
-            for value in result if isinstance(result, RemoteStream) else [result]:
+            results = result if isinstance(result, RemoteStream) else [result]
+            for value in results:
                 out.print(format_result(value))
         except Exception as exc:  # the remote method can raise anything
             print_error(f"{type(exc).__name__}: {exc}")
@@ -147,7 +150,7 @@ def print_services(rows: list[dict[str, Any]]) -> None:
     for url, providers in by_url.items():
         out.print(url)
         for row in providers:
-            print_wrapped(f"  {'  '.join(cells(row))}", 4)
+            print_wrapped("  " + "  ".join(cells(row)), CONTINUATION_INDENT)
 
 
 def print_changes(watch: ProviderWatch, as_json: bool, signals: SignalQueue) -> None:
@@ -160,15 +163,18 @@ def print_changes(watch: ProviderWatch, as_json: bool, signals: SignalQueue) -> 
             if as_json:
                 out.print(json.dumps(row))
             else:
-                print_wrapped("  ".join([change.kind, row["url"], *cells(row)]), 4)
+                print_wrapped("  ".join([change.kind, row["url"], *cells(row)]), CONTINUATION_INDENT)
     signals.put(0)
 
 
 def find(registry: Registry, url: str, timeout: float) -> Any:
     """Find a service by its URL, name or `remote://` address. An enclosing `politics borrow` takes precedence."""
-    if address := (url if url.startswith(SCHEME) else borrowed_address(url)):
+    address = url if url.startswith(SCHEME) else borrowed_address(url)
+    if address:
         return registry.proxy(address) if address.startswith(SCHEME) else address
-    return registry.lookup(url, timeout=timeout) if "://" in url else registry.find(url, timeout=timeout)
+    if "://" in url:
+        return registry.lookup(url, timeout=timeout)
+    return registry.find(url, timeout=timeout)
 
 
 def parse_argument(text: str) -> Any:
@@ -196,14 +202,18 @@ def format_result(result: Any) -> str:
     """Format a call's result as JSON, escaping only what the output cannot encode or display."""
 
     def encoded(value: Any) -> str:
-        plain = out.encoding.startswith("utf")
-        return json.dumps(value, ensure_ascii=not plain, default=as_json)
+        is_unicode = out.encoding.startswith("utf")
+        return json.dumps(value, ensure_ascii=not is_unicode, default=as_json)
 
     try:
         text = encoded(result)
     except TypeError:  # keys that JSON cannot encode
         text = encoded(repr(result))
-    return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in text)
+    return "".join(char if char.isprintable() else _json_escape(char) for char in text)
+
+
+def _json_escape(char: str) -> str:
+    return json.dumps(char)[1:-1]  # without the quotes
 
 
 def as_json(value: Any) -> Any:
@@ -217,20 +227,29 @@ def as_json(value: Any) -> Any:
 
 def cells(row: dict[str, Any]) -> list[str]:
     """Return a provider's cells. The description comes last because it may be long."""
-    details = [
-        row["unhealthy"] and f"unhealthy ({row['unhealthy']})",
-        row["device"] and f"device {row['device']}",
-        row["on_loan"] and describe_loan(row),
-        row["fence"] and f"leader (fence {row['fence']})",
-        *(f"{key}={value}" for key, value in row["metadata"].items()),
-        row["description"],
-    ]
-    return [row["address"], *filter(None, details)]
+    found = [row["address"]]
+    if row["unhealthy"]:
+        found.append(f"unhealthy ({row['unhealthy']})")
+    if row["device"]:
+        found.append(f"device {row['device']}")
+    if row["on_loan"]:
+        found.append(describe_loan(row))
+    if row["fence"]:
+        found.append(f"leader (fence {row['fence']})")
+    found += [f"{key}={value}" for key, value in row["metadata"].items()]
+    if row["description"]:
+        found.append(row["description"])
+    return found
 
 
 def describe_loan(row: dict[str, Any]) -> str:
     """Return who has a service on loan, for how long, and how many wait, as far as its owner has reported it."""
-    holder = f" to {row['holder']}" if row["holder"] else ""
-    age = f" for {format_duration(max(0, datetime.now(UTC).timestamp() - row['since']))}" if row["since"] else ""
-    waiting = f", {row['waiting']} waiting" if row["waiting"] else ""
-    return f"on loan{holder}{age}{waiting}"
+    text = "on loan"
+    if row["holder"]:
+        text += f" to {row['holder']}"
+    if row["since"]:
+        age = max(0, datetime.now(UTC).timestamp() - row["since"])
+        text += f" for {format_duration(age)}"
+    if row["waiting"]:
+        text += f", {row['waiting']} waiting"
+    return text

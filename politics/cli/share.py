@@ -3,8 +3,9 @@
 import contextlib
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import ModuleType
 from typing import Annotated, Any
 
 import typer
@@ -55,12 +56,13 @@ def share(
     """
     with application_logging(log_level, as_json=False), reporting_user_errors(file):
         module = import_application(file)
-    found = {name: getattr(module, name, None) for name in ("server", "client")}
-    server, client = (function if callable(function) else None for function in found.values())
+    server = _function_in(module, "server")
+    client = _function_in(module, "client")
     if not server and not client:
         raise typer.BadParameter(f"{file} has nothing to run. Define server(), client(object) or both")
     check_plain_callables(file, [("server", server), ("client", client)])
-    name = name or (Path(file).stem if file.endswith(".py") else file.rpartition(".")[2])
+    if not name:
+        name = Path(file).stem if file.endswith(".py") else file.rpartition(".")[2]
     options: dict[str, Any] = {"store": store, "servers": join_servers(servers), "lease_ttl": ttl}
     shared = Shared(name, server, **options)
     if not client:
@@ -68,6 +70,11 @@ def share(
         return
     with _raise_on_sigterm(), notifying_systemd(), reporting_user_errors(file, "failed"), shared as proxy:
         client(proxy)
+
+
+def _function_in(module: ModuleType, name: str) -> Callable[..., Any] | None:
+    found = getattr(module, name, None)
+    return found if callable(found) else None
 
 
 @contextlib.contextmanager

@@ -72,10 +72,10 @@ def _record(row: Row) -> Json:
     lease = row.lease
     optional = {
         "backfill": lease.backfill,
-        "trigger": lease.trigger and {"backfill": iso_tick(lease.trigger.backfill)},
+        "trigger": {"backfill": iso_tick(lease.trigger.backfill)} if lease.trigger else None,
         "paused_since": iso_time(lease.paused_since),
         "ran": iso_time(lease.succeeded) if lease.kind is JobKind.LOCK else None,
-        "takeover": lease.takeover and _takeover(lease.takeover),
+        "takeover": _takeover(lease.takeover) if lease.takeover else None,
         "retired": lease.retired,
     }
     return {
@@ -121,7 +121,8 @@ def _takeover(takeover: Takeover) -> Json:
 
 def _member(peer: Peer, row: Row) -> Json:
     member = {key: getattr(peer, key) for key in ("host", "pid", "leads", "fence", "store", "store_url")}
-    if obstacle := row.obstacle(peer):
+    obstacle = row.obstacle(peer)
+    if obstacle:
         member["cannot_lead"] = obstacle.value
     return member
 

@@ -24,6 +24,8 @@ LEASE_TITLES = ("lease", "iteration", "fence", "renewed")
 OMISSION_NOTE_LINES = 2
 """The room for the note that counts the groups that do not fit on the screen. It may wrap."""
 COLOURS = {Severity.OK: "green", Severity.WARNING: "yellow", Severity.CRITICAL: "red"}
+_LOCAL_STORE_URL = r"(sqlite|memory):|[a-z+]+://(/|localhost\b|127\.|\[::1\])"
+"""Matches a store that only its own host can reach: a file, memory, a Unix socket or a loopback address."""
 
 
 def render_status(rows: list[Row], notes: Sequence[str] = (), *, wide: bool = False) -> Text:
@@ -38,9 +40,12 @@ def render_status(rows: list[Row], notes: Sequence[str] = (), *, wide: bool = Fa
             details += _unlisted_leader(row)
         _colour_state(line, row)
         line.append_text(_details([*details, *detail_lines(row, wide), *_announced_store(row)]))
-    lines = [*lines, *_schedulers(rows, wide)] if rows else [styled(("no groups", "bold"))]
+    if rows:
+        lines += _schedulers(rows, wide)
+    else:
+        lines = [styled(("no groups", "bold"))]
     affected = _affected(rows)
-    if affected and out.is_screen and sum(len(screen_lines(line)) for line in lines) >= out.size.height:
+    if affected and _fills_screen(lines):
         lines.append(wrapped(styled(f"needs attention: {affected}"), out))  # the details may have scrolled away
     return Text("\n").join([*lines, *_footer(rows, notes)])
 
@@ -52,6 +57,13 @@ def render_to_fit(rows: list[Row], notes: Sequence[str], *, wide: bool = False) 
     if len(lines) > room:
         lines = _summary(_worst_rows_first(rows), notes, wide, room)
     return Text("\n").join(lines)
+
+
+def _fills_screen(lines: list[Text]) -> bool:
+    if not out.is_screen:
+        return False
+    height = sum(len(screen_lines(line)) for line in lines)
+    return height >= out.size.height
 
 
 def _summary(rows: list[Row], notes: Sequence[str], wide: bool, room: int) -> list[Text]:
@@ -89,14 +101,17 @@ def _summary_table(rows: list[Row]) -> Table:
 
 def _worst_rows_first(rows: list[Row]) -> list[Row]:
     by_group = {row.group: row for row in rows}
-    troubled = [problem.about for problem in worst_first(row.problems[0] for row in rows if row.problems)]
-    return [*(by_group[group] for group in troubled), *(row for row in rows if not row.problems)]
+    worst_of_each = [row.problems[0] for row in rows if row.problems]
+    troubled = [by_group[problem.about] for problem in worst_first(worst_of_each)]
+    healthy = [row for row in rows if not row.problems]
+    return [*troubled, *healthy]
 
 
 def _affected(rows: list[Row]) -> str:
     """List the groups that have a problem of their own, and the schedulers that have stopped."""
     troubled = [row for row in _worst_rows_first(rows) if row.reasons - {Reason.STORE}]
-    return ", ".join(dict.fromkeys(row.scheduler if _is_stopped_job(row) else row.group for row in troubled))
+    names = [row.scheduler if _is_stopped_job(row) else row.group for row in troubled]
+    return ", ".join(dict.fromkeys(names))
 
 
 def _is_stopped_job(row: Row) -> bool:
@@ -131,12 +146,13 @@ def _schedulers(rows: list[Row], wide: bool) -> list[Text]:
     for row in rows:
         if row.processes or _is_stopped_job(row):
             jobs.setdefault(row.scheduler, []).append(row)
-    return [
-        wrapped(styled(f"processes of {name}:"), out).append_text(
-            _details([*process_lines(its_jobs, wide or its_jobs[0].elsewhere)] or ["all have stopped"])
-        )
-        for name, its_jobs in jobs.items()
-    ]
+    sections = []
+    for name, its_jobs in jobs.items():
+        heading = wrapped(styled(f"processes of {name}:"), out)
+        show_stores = wide or its_jobs[0].elsewhere
+        processes = list(process_lines(its_jobs, show_stores))
+        sections.append(heading.append_text(_details(processes or ["all have stopped"])))
+    return sections
 
 
 def _fitting_table(rows: list[Row], wide: bool) -> Table:
@@ -145,9 +161,10 @@ def _fitting_table(rows: list[Row], wide: bool) -> Table:
     if not out.is_screen:
         return table
     brief = _table(rows, wide, brief=True)
+    dropped_first = LEASE_TITLES if wide else ("iteration",)
     layouts = [
         table,
-        _without(table, *(LEASE_TITLES if wide else ["iteration"])),
+        _without(table, *dropped_first),
         _without(table, *LEASE_TITLES),
         _without(brief, *LEASE_TITLES),
         _without(table, *LEASE_TITLES, "leader"),
@@ -159,13 +176,17 @@ def _fitting_table(rows: list[Row], wide: bool) -> Table:
 def _table(rows: list[Row], wide: bool, *, brief: bool = False) -> Table:
     """Return the titles and cells, without the optional columns that are empty in every row."""
     lines = [_cells(row, wide, brief) for row in rows]
-    titles = [title for title in TITLES if title in ("group", "state", "leader") or any(line[title] for line in lines)]
-    table = [tuple(titles), *(tuple(line[title] or "-" for title in titles) for line in lines)]
+    always_shown = ("group", "state", "leader")
+    titles = [title for title in TITLES if title in always_shown or any(line[title] for line in lines)]
+    table = [tuple(titles)]
+    for line in lines:
+        table.append(tuple(line[title] or "-" for title in titles))
     return table if any(row.announced for row in rows) else _without(table, "source")
 
 
 def _without(table: Table, *titles: str) -> Table:
-    return [tuple(cell for title, cell in zip(table[0], line, strict=True) if title not in titles) for line in table]
+    kept = [column for column, title in enumerate(table[0]) if title not in titles]
+    return [tuple(line[column] for column in kept) for line in table]
 
 
 def _moved_cells(row: Row, shown: Sequence[str]) -> list[str]:
@@ -177,7 +198,8 @@ def _moved_cells(row: Row, shown: Sequence[str]) -> list[str]:
 
 def _colour_state(line: Text, row: Row) -> None:
     label = state_label(row)
-    start = line.plain.find(label, len(row.group or "-"))
+    after_group = len(row.group or "-")  # the group's name may contain the label
+    start = line.plain.find(label, after_group)
     if start >= 0 and not row.unused:
         line.stylize(COLOURS[worst_level(row.problems)], start, start + len(label))
 
@@ -187,16 +209,19 @@ def _unlisted_leader(row: Row) -> list[str]:
     holder = row.lease.holder
     if holder is None or any(peer.leads for peer in (*row.members, *row.processes)):
         return []
-    return [f"{holder} {'leader' if row.lease.leader else 'last leader'}"]
+    role = "leader" if row.lease.leader else "last leader"
+    return [f"{holder} {role}"]
 
 
 def _announced_store(row: Row) -> list[str]:
     """Return the line with the store that a group announces. A split group shows one for each member instead."""
     if not row.announced or row.split or not row.store:
         return []
-    local = re.match(r"(sqlite|memory):|[a-z+]+://(/|localhost\b|127\.|\[::1\])", row.store)
-    hosts = [member.host for member in row.members if member.store_url == row.store]
-    return [f"store: {shlex.quote(row.store)}" + (f" (local to {hosts[0]})" if local else "")]
+    line = f"store: {shlex.quote(row.store)}"
+    if re.match(_LOCAL_STORE_URL, row.store):
+        hosts = [member.host for member in row.members if member.store_url == row.store]
+        line += f" (local to {hosts[0]})"
+    return [line]
 
 
 def _with_title(table: Table) -> list[Text]:

@@ -29,7 +29,9 @@ class ClientTLSOptions:
         """Return the settings, or None if no option is given. Raises `typer.BadParameter` if they are unusable."""
         if (self.certificate and not self.authority) or (self.key and not self.certificate):
             raise typer.BadParameter("--key requires --certificate, and --certificate requires --authority")
-        return _checked(TLS(self.certificate, self.key, self.authority), TLS.for_client) if self.authority else None
+        if not self.authority:
+            return None
+        return _checked(TLS(self.certificate, self.key, self.authority), TLS.for_client)
 
 
 @dataclass(frozen=True)
@@ -46,7 +48,9 @@ class ServerTLSOptions:
         """Return the settings, or None if no option is given. Raises `typer.BadParameter` if they are unusable."""
         if (self.key or self.authority) and not self.certificate:
             raise typer.BadParameter("--key and --authority require --certificate")
-        return _checked(TLS(self.certificate, self.key, self.authority), TLS.for_server) if self.certificate else None
+        if not self.certificate:
+            return None
+        return _checked(TLS(self.certificate, self.key, self.authority), TLS.for_server)
 
     def load_for_client(self) -> TLS | None:
         """Like `load`, for a mode in which the command only connects, such as `politics ring --list`."""

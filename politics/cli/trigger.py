@@ -56,7 +56,8 @@ def trigger(
     if instant is not None and instant > wall_ms():
         raise typer.BadParameter(f"--tick {tick!r} is in the future. Only past ticks can be backfilled")
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
-        run = Group(group, store=register).trigger(None if instant is None else to_datetime(instant))
+        backfill = None if instant is None else to_datetime(instant)
+        run = Group(group, store=register).trigger(backfill)
         print_wrapped(f"triggered {group}")
         if wait != 0:
             raise typer.Exit(_follow(run, signals, wait))
@@ -65,22 +66,26 @@ def trigger(
 def _follow(run: TriggeredRun, signals: SignalQueue, wait: float | None) -> int:
     """Report progress until the run finishes or `wait` seconds have passed, and return the exit code."""
     now = SystemClock().now
-    last_message = ""
+    shown_progress = ""
+    is_outage_shown = False  # if so, the progress is repeated when the store is back
     end = math.inf if wait is None else now() + wait
 
     def report_outage(message: str) -> None:
-        nonlocal last_message
-        if last_message != "outage":
+        nonlocal is_outage_shown
+        if not is_outage_shown:
             print_error(message)
-        last_message = "outage"
+        is_outage_shown = True
 
+    with_retries = store_retry_policy(signals, end, MAX_RETRY_SECONDS, report_outage)
     while True:
-        result = store_retry_policy(signals, end, MAX_RETRY_SECONDS, report_outage)(run.poll)
+        result = with_retries(run.poll)
         if result is not None and not result.ok:
             print_error(run.progress)
             return 1
-        if run.progress not in ("", last_message):
-            print_wrapped(last_message := run.progress)
+        if run.progress and (run.progress != shown_progress or is_outage_shown):
+            shown_progress = run.progress
+            is_outage_shown = False
+            print_wrapped(shown_progress)
         if result:
             return 0
         if now() >= end:

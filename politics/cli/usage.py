@@ -14,10 +14,14 @@ DASHES = "-- "
 """A metavar with this prefix takes all the words after `--`."""
 EPILOG_PREFIXES = ("Exit status:", "Example: ")
 """Docstring paragraphs that follow the options, as in a man page."""
+_DO_NOT_WRAP = "\b\n"
+"""click keeps the line breaks of a paragraph that starts with this."""
 NEGATIVE_NUMBER = r"-((0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?|Infinity)"
 NO_BREAK_HYPHEN = "\N{NON-BREAKING HYPHEN}"
 """Replaces hyphens while text is wrapped, so that no line breaks inside an option's name."""
 MAX_COLUMNS = 80
+_RIGHT_MARGIN = 2
+_MIN_TEXT_WIDTH = 20
 PARSER_CHANGED = (AttributeError, LookupError, TypeError, ValueError)
 """What a change in typer's undocumented `make_parser` would raise. It only serves hints, so commands do without it."""
 
@@ -29,7 +33,8 @@ class WrappedHelp:
     epilog: str | None
 
     def get_help(self, ctx: Any) -> str:
-        ctx.terminal_width = max(min(shutil.get_terminal_size().columns, MAX_COLUMNS) - 2, 20)
+        columns = min(shutil.get_terminal_size().columns, MAX_COLUMNS)
+        ctx.terminal_width = max(columns - _RIGHT_MARGIN, _MIN_TEXT_WIDTH)
         text: str = super().get_help(ctx)  # type: ignore[misc]
         return text.replace(NO_BREAK_HYPHEN, "-")
 
@@ -68,14 +73,16 @@ class Command(WrappedHelp, TyperCommand):
             return
         for param in dict.fromkeys(given):
             is_flag = getattr(param, "is_flag", False)
-            if given.count(param) > 1 and not (is_argument(param) or param.multiple or is_flag):
+            takes_one_value = not (is_argument(param) or param.multiple or is_flag)
+            if takes_one_value and given.count(param) > 1:
                 from politics.cli.common import print_error
 
                 print_error(f"{max(param.opts, key=len)} takes one value, so only the last one is used")
 
     def _parse_with_hints(self, ctx: Any, args: list[str]) -> list[str]:
         arguments = [param for param in self.get_params(ctx) if is_argument(param)]
-        if not any(str(param.metavar).startswith(DASHES) for param in arguments):
+        takes_command = any(str(param.metavar).startswith(DASHES) for param in arguments)
+        if not takes_command:
             try:
                 return super().parse_args(ctx, args)
             except Exception as exc:
@@ -83,25 +90,22 @@ class Command(WrappedHelp, TyperCommand):
                 if "unexpected extra argument" in str(exc):  # e.g. `politics next 0 3 * * *`
                     exc.message += ". Quote an argument that contains spaces or *."  # type: ignore[attr-defined]
                 raise
-        dashes = "--" in args
-        end = args.index("--") if dashes else len(args)
+        has_dashes = "--" in args
+        end = args.index("--") if has_dashes else len(args)
         before = args[:end]
-        words = args[end + 1 :]
+        after = args[end + 1 :]
         try:
             # Report NAME as missing instead of taking it from COMMAND.
-            if words and is_command(words) and not self._has(ctx, before, arguments[0]):
+            if after and is_command(after) and not self._has(ctx, before, arguments[0]):
                 args = before
             return super().parse_args(ctx, [*args])
         except Exception as exc:
-            if hasattr(exc, "option_name") and not dashes:
+            # Duck-typed, as in `_restyle_usage_error`: first a bad option, then a missing argument.
+            if hasattr(exc, "option_name") and not has_dashes:
                 exc.message = f"{exc.message.rstrip('.')}. If this is an option of COMMAND, write -- before COMMAND."  # type: ignore[attr-defined]
             elif getattr(exc, "param", None) in arguments and not exc.message:  # type: ignore[attr-defined]
-                one = before if len(before) == 1 else []  # the last of several words may be an option's value
-                name, command = arguments[0].metavar, shlex.join(words or one) or "COMMAND"
-                if "://" in command and not words:  # a service URL, not a command
-                    name = command
-                    command = "COMMAND"
-                exc.message = f"Write both, with -- between them: {ctx.command_path} {name} -- {command}"  # type: ignore[attr-defined]
+                example = _example_arguments(str(arguments[0].metavar), before, after)
+                exc.message = f"Write both, with -- between them: {ctx.command_path} {example}"  # type: ignore[attr-defined]
             raise
 
     def _has(self, ctx: Any, words: list[str], argument: Any) -> bool:
@@ -111,6 +115,18 @@ class Command(WrappedHelp, TyperCommand):
             return isinstance(values[argument.name], str)
         except PARSER_CHANGED:
             return bool(words)
+
+
+def _example_arguments(metavar: str, before: list[str], after: list[str]) -> str:
+    """Return `NAME -- COMMAND`, filled in with what the user typed `before` and `after` any `--`."""
+    if after:
+        return f"{metavar} -- {shlex.join(after)}"
+    if len(before) != 1:  # the last of several words may be an option's value
+        return f"{metavar} -- COMMAND"
+    word = shlex.quote(before[0])
+    if "://" in word:  # a service URL, not a command
+        return f"{word} -- COMMAND"
+    return f"{metavar} -- {word}"
 
 
 def is_command(words: list[str]) -> bool:
@@ -165,7 +181,7 @@ class RootGroup(CommandGroup):
             for title, names in self.sections.items()
         }
         lines = _two_columns(lists)
-        if max(map(len, lines)) <= formatter.width + 2:
+        if max(map(len, lines)) <= formatter.width + _RIGHT_MARGIN:
             formatter.write_paragraph()
             formatter.write("".join(f"{line}\n" for line in lines))
         else:
@@ -202,7 +218,8 @@ def _restyle_usage_error(exc: Any, ctx: Any) -> None:
         from politics.cli.common import err, print_error
 
         print_error(shorten_values(exc.format_message().removeprefix("Invalid value: ").removesuffix(".")))
-        err.print(f"Run `{(getattr(exc, 'ctx', None) or ctx).command_path} --help` for usage.")
+        failed_ctx = getattr(exc, "ctx", None) or ctx
+        err.print(f"Run `{failed_ctx.command_path} --help` for usage.")
 
     exc.show = show
 
@@ -241,7 +258,8 @@ def write_list(title: str, rows: list[tuple[str, str]], formatter: Any) -> None:
     """Write a section of names and descriptions. On a narrow terminal, descriptions go below their names."""
     with formatter.section(title):
         protected = [(name.replace("-", NO_BREAK_HYPHEN), text.replace("-", NO_BREAK_HYPHEN)) for name, text in rows]
-        formatter.write_dl(protected, col_max=30 if formatter.width > 60 else 10)
+        max_name_width = 30 if formatter.width > 60 else 10
+        formatter.write_dl(protected, col_max=max_name_width)
 
 
 def is_argument(param: Any) -> bool:
@@ -251,7 +269,9 @@ def is_argument(param: Any) -> bool:
 
 def usage(argument: Any) -> str:
     """Format an argument for the usage line: `NAME`, `-- COMMAND...` or `[GROUP...]`."""
-    text = f"{argument.metavar}{'...' if argument.nargs == -1 else ''}"
+    text = str(argument.metavar)
+    if argument.nargs == -1:  # any number of values
+        text += "..."
     return text if argument.required else f"[{text}]"
 
 
@@ -273,8 +293,12 @@ def parameter_help(param: Any) -> str:
         default = ""
     elif isinstance(default, float):
         default = f"{default:g}"
-    shown = f" [default: {default}]" if default != "" else ""
-    return f"{param.help}{shown}{f' [${param.envvar}]' if param.envvar else ''}"
+    text = str(param.help)
+    if default != "":
+        text += f" [default: {default}]"
+    if param.envvar:
+        text += f" [${param.envvar}]"
+    return text
 
 
 def split_help(docstring: str) -> dict[str, Any]:
@@ -284,9 +308,13 @@ def split_help(docstring: str) -> dict[str, Any]:
     """
     parts: dict[str, list[str]] = {"help": [], "epilog": []}
     for paragraph in inspect.cleandoc(docstring).split("\n\n"):
+        one_line = " ".join(paragraph.split())
         if paragraph.startswith("Example: "):
-            text = "\b\n" + " ".join(paragraph.split()).replace(": ", ":\n  ", 1)
+            text = _DO_NOT_WRAP + one_line.replace(": ", ":\n  ", 1)
+        elif "\n  " in paragraph:
+            text = _DO_NOT_WRAP + paragraph
         else:
-            text = f"\b\n{paragraph}" if "\n  " in paragraph else " ".join(paragraph.split())
-        parts["epilog" if paragraph.startswith(EPILOG_PREFIXES) else "help"].append(text)
+            text = one_line
+        part = "epilog" if paragraph.startswith(EPILOG_PREFIXES) else "help"
+        parts[part].append(text)
     return {name: "\n\n".join(found) for name, found in parts.items()}

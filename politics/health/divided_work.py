@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import groupby
 from typing import NamedTuple
 
 from election.errors import BadPolicy, BadRecord
@@ -16,7 +15,7 @@ SHARD_COUNT_PROBES = 3
 
 
 class ShardOwner(NamedTuple):
-    """A process, its weight, and the shards that it owns as ranges such as `0-3, 7`."""
+    """A process, its weight, and the shards that it owns as ranges such as `0-3,7`."""
 
     host: str
     pid: int
@@ -73,5 +72,10 @@ def read_or_none(read_record: RecordReader, name: str) -> Record | None:
 
 def format_ranges(numbers: Iterable[int]) -> str:
     """Format numbers as sorted ranges, such as `0-15,20`."""
-    spans = [[number for _, number in span] for _, span in groupby(enumerate(sorted(numbers)), lambda p: p[1] - p[0])]
+    spans: list[list[int]] = []
+    for number in sorted(numbers):
+        if spans and number == spans[-1][-1] + 1:
+            spans[-1].append(number)
+        else:
+            spans.append([number])
     return ",".join(str(span[0]) if len(span) == 1 else f"{span[0]}-{span[-1]}" for span in spans)

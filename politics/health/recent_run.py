@@ -29,13 +29,15 @@ def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float,
         has_members: whether workers were discovered. The lease is then no lock, whatever its record looks like.
     """
     # During a split brain the job keeps succeeding, so waiting would never show it.
-    if found := _first_of(problems, Reason.STORE, Reason.SPLIT, Reason.UNREADABLE):
+    found = _first_of(problems, Reason.STORE, Reason.SPLIT, Reason.UNREADABLE)
+    if found:
         return found
     if not status.succeeded:
         is_lost = status.state in (LeaseState.VACANT, LeaseState.RESTORED) and has_members
         if is_lost or status.state is LeaseState.MISSING:
             return Recency(None, "The store has no record of a run. It may have been restarted.")
-        if status.kind is JobKind.CONTINUOUS or (has_members and not status.has_runs):
+        is_continuous = status.kind is JobKind.CONTINUOUS or (has_members and not status.has_runs)
+        if is_continuous:
             return _first_of(problems, Reason.FAILING) or _led_since(status, earliest)
     level, text = _succeeded_since(status, earliest)
     if level is Severity.CRITICAL and status.hook_error:

@@ -183,7 +183,9 @@ class LeaseStatus:
     def next_run(self) -> float | None:
         """When the next run or retry is due; None if that is unknown or the job is paused."""
         due = self.pending_retry or self.due
-        return due if due and 0 < due < YEAR_9999_MS / 1000 and not self.paused else None
+        if self.paused or due is None:
+            return None
+        return due if 0 < due < YEAR_9999_MS / 1000 else None
 
 
 def read_status(name: str, record: Record | None, written: float, now: float) -> LeaseStatus:
@@ -204,18 +206,27 @@ def read_status(name: str, record: Record | None, written: float, now: float) ->
         attempts=read_attempts(record.note),
         succeeded=slots.read_success(record.note) / 1000,
         paused=bool(pause),
-        paused_since=pause if type(pause) is int and 0 < pause < YEAR_9999_MS // 1000 else None,
+        paused_since=_read_pause_time(pause),
         abandoned=read_abandoned(record.orders.get(ABANDONED)),
         retired=is_retired(record),
     )
     if record.takeover and record.takeover.is_recent(now * 1000):
         status = replace(status, takeover=record.takeover)
-    if slot := slots.read_note(record.note, written, math.inf):
+    slot = slots.read_note(record.note, written, math.inf)
+    if slot:
         return _with_slot(status, slot, record)
-    if tick := ticks.read_note(record.note):
+    tick = ticks.read_note(record.note)
+    if tick:
         status = replace(status, future_tick_ms=_future_tick(status, tick, record, now))
         return _with_tick(status, tick, record)
     return _without_runs(status, record)
+
+
+def _read_pause_time(pause: object) -> int | None:
+    """Return the Unix time in a pause order, if it has one. Older releases write `True`."""
+    if type(pause) is int and 0 < pause < YEAR_9999_MS // 1000:
+        return pause
+    return None
 
 
 def _read_state(record: Record, age: float) -> LeaseState:
@@ -260,7 +271,7 @@ def _with_tick(status: LeaseStatus, tick: ticks.Tick, record: Record) -> LeaseSt
         failed_tick_ms=tick.failed_tick or None,
         next_tick_ms=tick.following,
         due=tick.due / 1000 if tick.due else None,
-        retry_at=tick.attempts.retry_ms / 1000 or None,
+        retry_at=tick.attempts.retry_ms / 1000 if tick.attempts.retry_ms else None,
         succeeded=succeeded,
         trigger=Trigger(backfill) if is_triggered else None,
         canceled=cancels(record.orders.get("cancel"), tick.at),
@@ -277,8 +288,10 @@ def _future_tick(status: LeaseStatus, tick: ticks.Tick, record: Record, now: flo
 
 def _without_runs(status: LeaseStatus, record: Record) -> LeaseStatus:
     """Tell a lock from a continuous job, which has metadata of its own."""
-    if lock_runs := inherited_metadata(record):
-        return replace(status, kind=JobKind.LOCK, succeeded=min(max(lock_runs.values()), slots.FAR_MS) / 1000)
+    lock_runs = inherited_metadata(record)
+    if lock_runs:
+        last_run_ms = max(lock_runs.values())
+        return replace(status, kind=JobKind.LOCK, succeeded=min(last_run_ms, slots.FAR_MS) / 1000)
     if record.note.keys() - {RESIGN_REQUESTED_KEY, SHARERS_KEY}:
         return replace(status, kind=JobKind.CONTINUOUS)
     return status if record.state is State.VACANT else replace(status, kind=JobKind.LOCK)

@@ -240,13 +240,18 @@ def _describe_obstacles(cannot_lead: Mapping[Process, Reason]) -> str:
     return text
 
 
+def _is_wanted(status: LeaseStatus, evidence: Evidence) -> bool:
+    """Return whether anything shows that the lease should have a leader."""
+    return evidence.required or evidence.has_process or status.has_runs
+
+
 def _leadership(status: LeaseStatus, now: float, evidence: Evidence) -> Problem | None:
     """Return the problem with a lease that needs a leader and has none."""
     if status.leader:
         return None
     if status.state in (LeaseState.MISSING, LeaseState.VACANT, LeaseState.RESTORED):
         return _without_record(status, now, evidence)
-    is_wanted = evidence.required or evidence.has_process or status.has_runs
+    is_wanted = _is_wanted(status, evidence)
     if status.state is LeaseState.OPEN:
         return _after_release(status, now, evidence) if is_wanted else None
     if not is_wanted and status.kind is JobKind.LOCK:
@@ -263,7 +268,7 @@ def _without_record(status: LeaseStatus, now: float, evidence: Evidence) -> Prob
             "the store has just been restarted."
         )
         return Problem(Reason.NEWBORN, text)
-    if not (evidence.required or evidence.has_process or status.has_runs):
+    if not _is_wanted(status, evidence):
         return None
     cause = "was restored or has failed over" if status.state is LeaseState.RESTORED else "is new or was restarted"
     if now - status.written >= status.ttl + FIRST_ELECTION_SECONDS:
@@ -285,9 +290,11 @@ def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Probl
         return None
     if _waits_for_tick(status) and evidence.has_process:  # it is busy with other jobs, or backs off after a failure
         return _late(status, since) if now - since >= LATE_AFTER_SECONDS else None
-    may_back_off = status.failures.count and (evidence.has_process or status.kind is not JobKind.INTERVAL)
-    allowed = HANDOVER_SECONDS + (MAX_RETRY_PAUSE_SECONDS if may_back_off else 0.0)
-    if now - since < allowed:
+    allowed_seconds = HANDOVER_SECONDS
+    may_back_off = evidence.has_process or status.kind is not JobKind.INTERVAL
+    if status.failures.count and may_back_off:
+        allowed_seconds += MAX_RETRY_PAUSE_SECONDS
+    if now - since < allowed_seconds:
         return None
     return Problem(Reason.LEADERLESS, "No leader: the last leader has handed over.", since)
 
