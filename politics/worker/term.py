@@ -6,7 +6,6 @@ from typing import Any, Protocol
 
 from election.clock import LostEvent
 from politics.worker.agenda import Assignment
-from politics.worker.leadership import ShadowableProperty
 
 
 class TermSource(Protocol):
@@ -64,7 +63,7 @@ class Term:
         self.lost = lease.lost
         """An event that is set when the lease may have expired or the worker is stopping. Poll it or wait on it."""
 
-    @ShadowableProperty
+    @property
     def local_tick(self) -> datetime:
         """The scheduled time in the schedule's time zone. For `every`, that is the scheduler's.
 
@@ -74,12 +73,23 @@ class Term:
         Raises:
             AttributeError: `tick` is None, as it is without a schedule.
         """
+        if "local_tick" in vars(self):  # the job has assigned its own
+            assigned: datetime = vars(self)["local_tick"]
+            return assigned
         if self.tick is None:
             raise AttributeError(
                 f"{self.name}: term.local_tick exists only for a scheduled run, and this term has no tick. "
                 "Use it in a job that has a schedule, or use datetime.now()"
             )
         return self.tick.astimezone(self._zone)
+
+    @local_tick.setter
+    def local_tick(self, value: datetime) -> None:
+        vars(self)["local_tick"] = value
+
+    @local_tick.deleter
+    def local_tick(self) -> None:
+        vars(self).pop("local_tick", None)
 
     @property
     def about(self) -> Mapping[str, Any]:

@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from politics import Group, Retry, Scheduler, StaticQueueWorker, TokenWorker
+from politics import Group, Retry, Scheduler, StaticQueueWorker, Term, TokenWorker
 from politics.testing import FakeTerm
 
 
@@ -60,6 +60,19 @@ def test_job_may_assign_its_own_local_tick(tick):
     assert term.local_tick == "mine"
     assert term.tick == tick
     assert FakeTerm().local_tick.year == 2030
+
+
+def test_local_tick_of_an_autospecced_term_can_be_configured():
+    term = mock.create_autospec(Term, instance=True)
+    term.local_tick.weekday.return_value = 6
+    assert term.local_tick.weekday() == 6
+
+
+def test_local_tick_can_be_patched_for_a_while():
+    term = FakeTerm()
+    with mock.patch.object(term, "local_tick", None):
+        assert term.local_tick is None
+    assert term.local_tick == term.tick
 
 
 def test_term_without_a_schedule_has_no_local_tick_and_can_be_mocked():
