@@ -92,7 +92,9 @@ class Lead:
             name, self._hold_term, grace=0.0, ended=self._report_end, time_limit=time_limit, **options
         )
         self._cancel = cancel
+        """The argument of `lead`: whether losing the lease cancels the block."""
         self._exited = threading.Event()
+        """Set once the block is over. The campaign thread holds the lease until then, even after `lost` is set."""
         self._task: asyncio.Task[Any] | None = None
         self._lost_reason = ""
         self._user_code = contextlib.AsyncExitStack()
@@ -110,7 +112,7 @@ class Lead:
         self._loop = asyncio.get_running_loop()
         self._elected: asyncio.Future[LeaseTerm] = self._loop.create_future()
         self._lost_event = asyncio.Event()
-        self._ended = self._loop.create_future()
+        self._ended = self._loop.create_future()  # done when the campaign thread is about to exit
         self._leader_loop.begin()
         try:
             term = AsyncTerm(await self._elected, self._lost_event)
@@ -134,7 +136,7 @@ class Lead:
         # As in asyncio.timeout(), a concurrent cancellation from elsewhere propagates.
         is_cancelled_only_by_us = False
         if self._cancelled:
-            other_requests = self._task.uncancel()
+            other_requests = self._task.uncancel()  # withdraws our request, and returns how many are left
             is_cancelled_only_by_us = other_requests <= self._cancelling
         await self._release()
         if is_cancelled_only_by_us and exc_type is not None and issubclass(exc_type, asyncio.CancelledError):
@@ -165,7 +167,7 @@ class Lead:
                 cancelled = exc
         if self._leader_loop.alive:
             log.warning("%s: timed out waiting for the store to release the lease", self._leader_loop.group)
-        if cancelled and self._task.cancelling() > self._cancelling:
+        if cancelled and self._task.cancelling() > self._cancelling:  # someone else's request is still pending
             raise cancelled
 
     # Event loop.
@@ -286,8 +288,9 @@ async def work_while_leading(
     streak = FailureStreak(SystemClock())
     while True:
         leading = lead(name, **options)
-        was_elected = False
-        stopped = False
+        # These two tell the outer `except` what an error means.
+        was_elected = False  # if not, the campaign has failed
+        stopped = False  # if so, the error is an interruption, and not the job's failure
         leading._leader_loop.streak = streak  # each term has a new loop
         try:
             async with leading as term:

@@ -107,6 +107,7 @@ class LeaderLoop(LeaseLifeCycle):
         self._ended = ended
         self._options = options
         self._failures = 0
+        """This process's consecutive failed terms, which set its backoff. `streak` counts across processes."""
         self._limit = check_time_limit(time_limit)
         self.streak = FailureStreak(self._clock)
         """The job's failures. A custom `plan` records them by passing its note through `streak.around`."""
@@ -163,6 +164,7 @@ class LeaderLoop(LeaseLifeCycle):
         return pause_after_term(self._failures, self._rng(), self.policy.poll)
 
     def _after_job(self, outcome: Outcome) -> None:
+        """Count and log the job's end. A job that the overseer abandons gets here again when it returns."""
         self.streak.end(outcome)
         self._failures = report_term(self.group, outcome, self._failures)
 

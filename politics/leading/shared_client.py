@@ -57,9 +57,12 @@ class SharedClient:
         self._now = SystemClock().now
         self._changed = threading.Condition()
         self._location: ServerLocation | None = None
+        """The current server, from `follow`."""
         self._connection: LivenessConnection | None = None
+        """The connection to that server, once `_stay_connected` has made it. Calls wait until there is one."""
         self._calls: dict[Call, ServerLocation] = {}  # in flight; no lock, as dict operations are atomic
         self._failure: BaseException | None = None
+        """What calls raise after `close`. None until then."""
         self._forked: Callable[[], bool] = lambda: False
         self._log_throttle = LogThrottle(log, SystemClock())
         self.server_status = "no response from the store yet"
@@ -87,7 +90,9 @@ class SharedClient:
                 self._abort(call)
 
     def _abort(self, call: Call) -> None:
-        if self._calls.pop(call, None):
+        """Cancel a call that is in flight. Its removal from `_calls` tells `_call_server` that we canceled it."""
+        was_in_flight = self._calls.pop(call, None) is not None
+        if was_in_flight:
             call.cancel()
 
     def close(self, failure: BaseException) -> None:
@@ -106,8 +111,8 @@ class SharedClient:
         threading.Thread(target=self._stay_connected, name=f"politics-{self._name}-calls", daemon=True).start()
 
     def _stay_connected(self) -> None:
-        tried = None
-        failures = 0
+        tried = None  # the server of the last attempt
+        failures = 0  # consecutive, at that server
         while True:
             location = self._next_location(tried, failures)
             if location is None:
@@ -116,12 +121,12 @@ class SharedClient:
                 self._connect_error = ""
                 failures = 0
             tried = location
-            failures += 1  # until this attempt has proved successful
             try:
                 stream = self._client.stream(location.address, "attend", within=self._policy.renew_every)
             except Exception as exc:  # noqa: BLE001 - whatever listens there may send any error
                 self._connect_error = f", but is unreachable: {exc}" if isinstance(exc, ConnectionLost) else ""
                 log.debug("%s: not served at %s: %s", self._name, location.address, exc)
+                failures += 1
                 continue
             connection = LivenessConnection(location, stream)
             if self._activate(connection):
@@ -129,7 +134,9 @@ class SharedClient:
                     stream.next_batch()  # returns when either side disconnects
                 self._deactivate(connection)
             stream.drop()
-            if not connection.failed:
+            if connection.failed:
+                failures += 1
+            else:
                 failures = 0
 
     def _next_location(self, tried: ServerLocation | None, failures: int) -> ServerLocation | None:

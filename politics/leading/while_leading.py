@@ -133,7 +133,7 @@ class WhileLeading:
     def _run_service(self, term: LeaseTerm) -> None:
         """Start the service. A second thread stops it, because `start` may block."""
         margin = self._leader_loop.policy.ttl / 3
-        stop_errors = list[BaseException]()
+        stop_errors = list[BaseException]()  # what `stop` has raised on the second thread, if anything
         clock = SystemClock()
         start_ended = threading.Event()
         start_deadline = clock.now() + START_WAIT_SECONDS
@@ -145,6 +145,7 @@ class WhileLeading:
         def stop_in_time() -> None:
             nonlocal stop_called
             wait_until_near_expiry(term, margin)
+            # Give a `start` that has only just been called time to return.
             clock.wait(start_ended, min(start_deadline - clock.now(), term.remaining()))
             with state_lock:
                 if start_failed:
@@ -167,7 +168,7 @@ class WhileLeading:
                 start_failed = True
             if stop_called:  # `stop` may have caused this error; keep the lease until it returns
                 stopper.join()
-            if not stop_errors:
+            if not stop_errors:  # otherwise the failed `stop` matters more, and is raised below
                 raise
         finally:
             start_ended.set()
@@ -179,7 +180,7 @@ class WhileLeading:
             self._leader_loop.failure = failure
             self._leader_loop.ask_to_stop("stop failed")
             raise failure from stop_errors[0]
-        if not term.lost.is_set():
+        if not term.lost.is_set():  # nobody asked for the stop, so the lease was about to expire
             raise LeadershipLost(f"{self._name}: stopped before expiry because the lease was not renewed in time")
 
     def _call_stop(self, term: LeaseTerm) -> None:

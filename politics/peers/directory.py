@@ -86,11 +86,16 @@ class PeerDirectory:
         self.mdns_peers = DiscoveredPeers()
         self.store_peers = DiscoveredPeers()
         self._participants: dict[AnnouncedMember, tuple[Board, BoardParticipant]] = {}
+        """The members that are announced in their store."""
         self.wake = threading.Event()
         self.watchers = set[threading.Event]()  # set when a peer of any member joins or leaves over mDNS
         self._lock = threading.Lock()  # never held while blocking
         self._thread: threading.Thread | None = None
         self._serving = False
+        """Whether a thread will serve new members. `notify` sets it, and `_current` clears it as the thread gives up.
+
+        That thread may still be closing when the next one starts, so each gets its own `mdns_peers`.
+        """
         self._logged_errors = set[type[Exception]]()
         atexit.register(self.close)
 
@@ -240,7 +245,7 @@ class PeerDirectory:
             self.wake.wait(max(0.0, pause))
 
     def _current(self) -> tuple[AnnouncedMember, ...]:
-        """Return the members that use mDNS. If there are none, the thread must exit: `notify` starts a new one."""
+        """Return the members that use mDNS. If there are none, clear `_serving`: the thread must then exit."""
         with self._lock:
             members = tuple(member for member in self.members if member.uses_mdns)
             self._serving = bool(members)
@@ -260,9 +265,9 @@ class PeerDirectory:
         if before and may_be_free(before, after):
             for member in self._members_in_group_of(before):
                 if should_poll(mdns_peers.count(before.group, before.prefix), random.random()):
-                    due = member.due
+                    due_before = member.due
                     member.nudge()
-                    if member.due < due:  # it has deferred the nudge, which is now up to the directory's thread
+                    if member.due < due_before:  # it has deferred the nudge, which is now up to the directory's thread
                         self.wake.set()
 
 

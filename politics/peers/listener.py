@@ -31,6 +31,7 @@ class MdnsListener:
         self._last_reply_at: float | None = None
         self._has_heard_another_host = False
         self._has_waited = False
+        """Whether the wait for replies in `peers` is over. Until then, the beacon repeats its query."""
         self._beacon = Beacon(interfaces(), period=heartbeat()).start()
         self._started_at = clock.now()  # don't count the time spent opening sockets
         self._beacon.browse(ANNOUNCEMENT_KIND, self._on_sighting)
@@ -51,7 +52,7 @@ class MdnsListener:
                 last_reply_at = None  # wait as long as if nobody had replied
             remaining = listen_deadline(self._started_at, last_reply_at, heartbeat()) - clock.now()
             self._has_waited = remaining <= 0
-            clock.wait(self._changed, max(0.0, remaining))
+            clock.wait(self._changed, max(0.0, remaining))  # a reply moves the deadline
             self._changed.clear()
         return self._peers.all()
 

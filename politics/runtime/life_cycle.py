@@ -126,6 +126,7 @@ class LifeCycle:
         It is not the opposite of `foreground`: `lead`, `Shared` and `feed` pass the failure to their caller.
         """
         self._refusing_servers = 0
+        """How many of the store's servers refuse it now. `_on_refusal` counts them."""
         self.was_refused = False
         """Whether it has been `refused` since the application last started it."""
         self.seen_as_stopped = False
@@ -142,7 +143,9 @@ class LifeCycle:
         self._forked = fork_detector()
         self._finish_callbacks = list[Callable[[], object]]()
         self._stop = threading.Event()
+        """Set once a shutdown has begun, by the supervisor's `start_no_more_jobs`. It is never cleared."""
         self._wake = threading.Event()
+        """Wakes the life cycle's thread, which clears it. For example, a request to stop or a thread's end sets it."""
         self._drained = threading.Event()  # set once the life cycle no longer waits for any job
         self._threads = set[threading.Thread]()
         self._supervisor = JobSupervisor(
@@ -501,7 +504,7 @@ def job_children(life_cycle: LifeCycle) -> set[int]:
     return children_of_threads(native_ids) | life_cycle._supervisor.child_pids()
 
 
-@functools.cache
+@functools.cache  # so that it runs only once
 def _register_exit_handler() -> None:
     def stop_all() -> None:
         life_cycles = started_life_cycles()

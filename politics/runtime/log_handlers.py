@@ -21,6 +21,7 @@ def contain_handler_errors(prefixes: Collection[str] = LOGGER_PREFIXES) -> None:
     for prefix in prefixes:
         logging.getLogger(prefix)  # creates it, if its modules have not been imported yet
     for logger in loggers_under(prefixes):
+        # An instance attribute hides `Logger.handle` for this logger only. One that is already there is kept.
         vars(logger).setdefault("handle", functools.partial(_handle_or_report, logger))
 
 

@@ -227,7 +227,7 @@ class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
                 return
 
     def _reap_finished(self) -> int:
-        """Process the jobs that have ended, and return how many are still running."""
+        """Update the watches of the jobs that have ended, and return how many jobs still hold a lease."""
         while self._ended:
             update_watch = self._ended.popleft()
             update_watch()
@@ -237,14 +237,14 @@ class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
         """Poll a store if that is due, and act on the changes. Return the seconds until the next visit."""
         try:
             now = self._clock.now()
-            asked = False
+            has_responded = False  # stays False if all leases are held here, because none is polled then
             poll_due = now >= store.next_poll_at
             if poll_due:
-                asked = store.poll_versions()
+                has_responded = store.poll_versions()
                 store.next_poll_at = now + self._poll_interval
-            if poll_due or not store.outage.failures:
+            if poll_due or not store.outage.failures:  # during an outage, only the backoff sets the pace
                 self._poll_leases(store)
-            if asked:  # only after any writes, because a store with a full disk can still be read
+            if has_responded:  # only after any writes, because a store with a full disk can still be read
                 store.outage.record_success()
         except StoreUnavailable as exc:
             store.next_poll_at = self._clock.now() + store.outage.record_failure(exc)

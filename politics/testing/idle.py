@@ -96,11 +96,13 @@ class IdleTime:
         earlier_contents = self._contents
         self._contents = None
 
+        # 1. The workers must be idle for long enough. Otherwise start over.
         lull = self._find_lull()
         if not (lull and lull.skippable > 0):
             self._check_at = now + BUSY_CHECK_SECONDS
             return
 
+        # 2. Two checks in a row must find the same contents. Otherwise remember these, and check again later.
         contents = _read_contents(self._store)
         if contents != earlier_contents:
             self._contents = contents
@@ -108,6 +110,7 @@ class IdleTime:
             self._check_at = now + quiet_periods * lull.period
             return
 
+        # 3. Jump.
         self._jump(lull)
         self._check_at = self._clock.now() + lull.lead_in
 

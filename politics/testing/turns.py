@@ -65,7 +65,9 @@ class TurnThread(threading.Thread):
         self.until = clock.now()
         """The deadline of that wait."""
         self._turn = Baton()
+        """The test's thread releases it to start a turn."""
         self._yielded = Baton()
+        """This thread releases it to end the turn."""
         self._exited = threading.Event()
 
     def start(self) -> None:
@@ -249,7 +251,7 @@ class WorkerClock(FakeClock):
         seconds = total_seconds(seconds, "seconds")
         current = threading.current_thread()
         until = self.now() + max(MIN_WAIT_SECONDS, seconds)
-        if current is self._test_thread:
+        if current is self._test_thread:  # it waits by giving turns to the workers
             while not event.is_set():
                 thread = self._advance_to_next_thread(until)
                 if thread is None:
@@ -257,7 +259,7 @@ class WorkerClock(FakeClock):
                 thread.take_turn()
         elif not isinstance(current, TurnThread):
             event.wait(min(seconds, threading.TIMEOUT_MAX))  # threads started by user code wait in real time
-        elif not event.is_set():
+        elif not event.is_set():  # a worker waits by ending its turn
             if not self.closed:
                 current.event = event
                 current.until = until

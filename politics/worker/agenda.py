@@ -176,8 +176,11 @@ class SlotAgenda:
         self._clock = clock
         self._rerun = rerun
         self._slot: Slot | None = None
+        """The last known slot: from the record (`learn`), or from our own run (`begin`, `end`, `cancel`, `retry`)."""
         self._started_ms = 0
+        """When `begin` was last called, on the wall clock."""
         self._crashed = False
+        """Whether taking over the record that `learn` last saw counts as a crash of its holder."""
 
     def learn(self, view: View, me: str) -> None:
         """Update the current slot from the record."""
@@ -220,17 +223,19 @@ class SlotAgenda:
         if skipped_by_pause:
             turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
 
-        dropped: tuple[SkippedWork, ...] = ()
+        # Report what the decision means for the known slot.
+        reports: tuple[SkippedWork, ...] = ()
         if known:
             label = f"iteration {known.number}"
-            dropped = dropped_retry(label, known.attempts, turn.slot.attempts)
-            if canceled and (dropped or known.number in turn.given_up):
-                # Report the cancel as the reason, instead of the dropped retry or rerun.
-                dropped = (SkippedWork.canceled(label, {"slot": known.number + 1}),)  # see `SkippedWork`
+            reports = dropped_retry(label, known.attempts, turn.slot.attempts)
+            drops_retry = bool(reports)
+            drops_rerun = known.number in turn.given_up
+            if canceled and (drops_retry or drops_rerun):  # report only the cancel, which is the reason
+                reports = (SkippedWork.canceled(label, {"slot": known.number + 1}),)  # see `SkippedWork`
                 turn = replace(turn, given_up=tuple(number for number in turn.given_up if number != known.number))
-            dropped += repeated_interruptions(known.failures, turn.slot.failures)
+            reports += repeated_interruptions(known.failures, turn.slot.failures)
 
-        assignment = _slot_assignment(turn, dropped, paused=skipped_by_pause, lost=lost)
+        assignment = _slot_assignment(turn, reports, paused=skipped_by_pause, lost=lost)
         if not turn.run:
             return assignment
         return replace(assignment, note=with_run_age(turn.slot.note, now))
@@ -280,7 +285,7 @@ class SlotAgenda:
         remaining = self.seconds_until_next()
         if remaining > 0:
             return remaining
-        return remaining % self._length
+        return remaining % self._length  # never negative: the time until the next point on the grid
 
 
 def dropped_retry(label: str, before: Attempts, after: Attempts) -> tuple[SkippedWork, ...]:

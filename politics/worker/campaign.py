@@ -118,6 +118,7 @@ class TokenLifeCycle(LeaseLifeCycle):
         self._candidate = candidate
         self._agenda = agenda
         self._assignment: Assignment | None = None
+        """The first iteration of the next term. `_plan` chooses it for the takeover, and `_serve` starts with it."""
         self._me = candidate.id
         self._rivals = Rivals(candidate.id)
         self._settings = settings
@@ -126,7 +127,9 @@ class TokenLifeCycle(LeaseLifeCycle):
         self._eligible_errors = LogThrottle(log, clock)
         self._iteration_length = to_seconds(worker.iteration_length, "iteration_length")
         self._health = Health()
+        """Updated after each `on_elected` and each run. It decides when this worker yields, and for how long."""
         self._head_start = 0.0
+        """Seconds for which `_makes_way` leaves a free lease to others. `_hold_back` sets it after each term."""
         self._recorder = RunRecorder(worker.group, history)
         self.call_when_finished(history.close)
         retry = False if self.delegates_work else read_on_error(worker.on_error)
@@ -225,7 +228,7 @@ class TokenLifeCycle(LeaseLifeCycle):
     def _run_iterations(self, lease: LeaseTerm, assignment: Assignment | None) -> bool:
         """Run one iteration, or several if the agenda keeps the lease. Return whether failures made us yield."""
         earlier_failures = self._health.failures
-        while assignment and self._run_iteration(lease, assignment):
+        while assignment and self._run_iteration(lease, assignment):  # None: the term ended during `next`
             if self._health.hook_error and assignment.run and self._agenda.keeps_lease:
                 break  # only a new term calls `on_elected` again
             # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.

@@ -82,7 +82,10 @@ class WorkExecutor:
     ) -> None:
         self.group = group
         self.hook_exit: BaseException | None = None
-        """A fatal error from `on_event`. It stops the worker once the attempt is recorded, or that would repeat."""
+        """The first fatal error from `on_event`, which `emit` keeps here instead of raising it.
+
+        The caller stops the worker with it once the attempt is recorded, or every restart would repeat that attempt.
+        """
         self._work = work
         self._supervisor = supervisor
         self._on_event = on_event

@@ -94,6 +94,7 @@ class IterationRunner:
         self._rng = rng
         self._explain_overrun = explain_overrun
         self._last_result = RunResult(done=False)
+        """What `_finish` last decided. It needs that again when an abandoned job finally returns."""
 
     def serve(self, lease: LeaseTerm, assignment: Assignment, hook_error: str = "") -> RunResult:
         """Run an assignment that is already in the record, and record its outcome.
@@ -137,7 +138,11 @@ class IterationRunner:
     def _finish(
         self, lease: LeaseTerm, assignment: Assignment, term: Term, hook_error: str, outcome: Outcome
     ) -> RunResult:
-        """Report the end of a run, and record it. That must precede the release, or the next leader would repeat it."""
+        """Report the end of a run, and record it. That must precede the release, or the next leader would repeat it.
+
+        A job that the overseer abandons gets here twice: at that time as FAILED or CANCELED, and as ABANDONED on its
+        own thread when it returns.
+        """
         if outcome.ending is Ending.ABANDONED:  # it is on record already, and the term is over
             self._executor.report_end(term, outcome, done=self._last_result.done)
             mark_ended(lease)
@@ -213,15 +218,15 @@ class IterationRunner:
         The decision is repeated if an operator command arrives during the write. A pause that `politics pause` has
         confirmed therefore also stops the tick that was being written, whose job has not started.
         """
-        rewrite = False
+        is_repeated = False  # the record may then hold the earlier decision, which has to be overwritten
         while True:
             orders = lease.orders
             assignment = self._agenda.next(orders)
-            if (assignment.needs_write or rewrite) and not self.record(lease, assignment):
+            if (assignment.needs_write or is_repeated) and not self.record(lease, assignment):
                 return None
             if lease.orders == orders:
                 return assignment
-            rewrite = True
+            is_repeated = True
 
     def record(self, lease: LeaseTerm, assignment: Assignment) -> bool:
         """Write an assignment to the lease record. Return False if leadership ended first."""
@@ -253,11 +258,12 @@ def write_metadata(lease: LeaseTerm, note: Note, label: str, clock: Clock, rng: 
     except LeadershipLost:
         return False
     except (StoreUnavailable, BadRecord) as exc:
-        first_error = [exc]  # a list, so that `write` can take it out
+        errors_to_replay = [exc]
 
     def write() -> None:
-        if first_error:
-            raise first_error.pop()  # so that tenacity backs off before the second attempt
+        # tenacity backs off only after a failure that it has seen, so its first attempt just replays the error above.
+        if errors_to_replay:
+            raise errors_to_replay.pop()
         lease.proclaim(note)
 
     outage = LogThrottle(log, clock)

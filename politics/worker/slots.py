@@ -407,8 +407,11 @@ class Rivals:
     first: tuple[str, int, int] | None = None
     """The key of the record at the first poll, whose writer may be gone."""
     polled: bool = False
+    """Whether the first poll has happened. `first` does not show that: it is also None if there was no record."""
     seen: bool = False
+    """Whether another candidate has written the record since then. `may_exist` forgets it after ten slots alone."""
     slots_alone: int = 0
+    """Our consecutive slots since a rival was last seen, or since the last yield after ten of them."""
 
     def observe(self, record: Record | None) -> None:
         """Note who wrote the current record."""

@@ -28,16 +28,19 @@ class FailureStreak:
         self._clock = clock
         self._failures = Failures()
         self._counted_at = -math.inf
+        """When the count last grew. Failures within `MIN_FAILURE_GAP_SECONDS` of that only replace the error."""
         self._recovers_at = math.inf
+        """From when `_failures` no longer count. `start` sets it, and `fail` and `inherit` make it infinite again."""
         self._has_read_record = False
+        """Whether `_failures` is a known count, from a record or from `fail`, so that a higher one is news."""
 
     def inherit(self, record: Record | None) -> None:
         """Continue the count of the previous holder. If the store has lost its record, keep what is known."""
         if record is None or not record.note:
             return
         failures = read_failures(record.note)
-        # Otherwise one short outage would count once for each standby that takes over during it.
-        if self._has_read_record and failures.count > self._failures.count:
+        has_just_failed_elsewhere = self._has_read_record and failures.count > self._failures.count
+        if has_just_failed_elsewhere:  # or one short outage would count once for each standby that takes over
             self._counted_at = self._clock.now()
         self._failures = failures
         self._recovers_at = math.inf

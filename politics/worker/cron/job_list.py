@@ -96,7 +96,9 @@ class JobListWriter:
 
     def check_after_loss(self, noticed_at: float) -> None:
         """Check the list because a job's record is gone, unless that has been done since `noticed_at`."""
-        if self._checked_at < noticed_at and not self._errors.problem:
+        if self._errors.problem:  # the last check has failed, so `check_if_due` sets the pace
+            return
+        if self._checked_at < noticed_at:
             self._check()
 
     def _check(self) -> None:

@@ -43,10 +43,12 @@ class RunRecorder:
         self._name = name
         self._writer = writer
         self._predecessor: Record | None = None
-        self._attempt = 1
-        self._started_ms = 0
+        """Another candidate's record, from `observe`. The next `recording` takes it, and adds its unfinished run."""
         self._unflushed = False
+        # What the event of a run's end does not say. `recording` sets the first two, and the start event the third.
+        self._attempt = 1
         self._trigger = ""
+        self._started_ms = 0
 
     def observe(self, view: View, me: str) -> None:
         """Remember the record that the candidate `me` may be about to replace."""
@@ -82,7 +84,7 @@ class RunRecorder:
         tick = datetime.fromisoformat(event.tick) if event.tick else None
         iteration = to_unix_ms(tick) if tick else event.slot
         fields = {"tick": tick, "iteration": iteration, "fence": event.fence}
-        if event.seconds is not None:
+        if event.seconds is not None:  # only the end of a run has a duration
             outcome = _OUTCOME_OF[event.kind]
             run = local_run(self._started_ms, event.seconds, outcome, attempt=self._attempt, error=error, **fields)
             return replace(run, _trigger=self._trigger)

@@ -106,6 +106,7 @@ def add_run(runs: Sequence[RunRecord], run: RunRecord) -> list[RunRecord]:
     Runs are ordered by fencing token first, because the hosts' clocks may differ. Consecutive skips with the same
     reason share one entry, so a long pause does not push out the real runs.
     """
+    # 1. The entry that gives an iteration up gets the number of its last attempt.
     if run.error == GIVEN_UP_ERROR:
         last = next((stored for stored in runs if stored.iteration == run.iteration), None)
         if last is not None:
@@ -113,6 +114,7 @@ def add_run(runs: Sequence[RunRecord], run: RunRecord) -> list[RunRecord]:
                 return list(runs)
             run = replace(run, attempt=last.attempt)
 
+    # 2. A run replaces an earlier version of itself. A skip is added once, and absorbs the series that it continues.
     others = [other for other in runs if not _is_same(other, run)]
     if run.outcome == SKIPPED:
         is_recorded = len(others) < len(runs)
@@ -125,6 +127,7 @@ def add_run(runs: Sequence[RunRecord], run: RunRecord) -> list[RunRecord]:
                 return list(runs)
             run = replace(run, count=_add_counts(run.count, series.count))
 
+    # 3. Insert it, and drop the oldest entries.
     others.insert(_index_for(run, others), run)
     return others[:MAX_RUNS]
 

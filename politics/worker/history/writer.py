@@ -43,8 +43,11 @@ class HistoryWriter:
         self._register = copy.copy(register) if self._owns_register else register  # a copy connects on first use
         self._lock = threading.Lock()
         self._buffered: dict[str, deque[Entry]] = {}
-        self._due: dict[str, None] = {}  # an ordered set
+        """The unwritten entries of each name, oldest first."""
+        self._due: dict[str, None] = {}
+        """An ordered set of the names that `flush` has asked for, and that the thread has yet to take."""
         self._thread: threading.Thread | None = None
+        """Set by `flush`. The thread clears it under the lock once nothing is due, so the next `flush` starts one."""
         self._errors = LogThrottle(log, SystemClock())
 
     def add(self, name: str, entry: Entry) -> None:
@@ -92,6 +95,7 @@ class HistoryWriter:
                     self._buffered[name] = deque([*entries, *newer], maxlen=MAX_RUNS)
                 if self._errors.due("error"):
                     log.info("%s: cannot write the run history: %s", name, exc)
+        # Here rather than in `close`, which may stop waiting while a write is still under way.
         if self._closed and self._owns_register:
             self._register.close()
 
