@@ -33,7 +33,16 @@ _ANY_PORT = 9  # nothing is sent to it
 
 
 class _Snapshot(NamedTuple):
-    """The host's interfaces and routes at one moment, and the addresses derived from them."""
+    """The host's interfaces and routes at one moment, and the addresses derived from them.
+
+    Attributes:
+        expires: when to ask the system again.
+        found: the selected interfaces.
+        routed: our source addresses toward the peers and on the default route, best first.
+        local: all addresses of `found`.
+        external: those that other hosts can use.
+        hosts: the addresses to advertise, best first.
+    """
 
     expires: float = 0.0
     found: Sequence[system.Interface] = ()
@@ -204,10 +213,10 @@ def _cached_address(host: str) -> str:
         _resolved_names[host] = uptime() + DNS_REFRESH_SECONDS, address  # so that later callers start no thread
         thread = threading.Thread(target=_resolve, args=(host,), name=f"address of {host}", daemon=True)
         thread.start()
-        wait = 0.0 if known else DNS_WAIT_SECONDS
+        wait = 0.0 if known else DNS_WAIT_SECONDS  # a refresh serves the old address meanwhile
         thread.join(wait)
-    _, address = _resolved_names[host]
-    return address
+    _, latest_address = _resolved_names[host]  # `_resolve` may have replaced the entry by now
+    return latest_address
 
 
 def _resolve(host: str) -> None:

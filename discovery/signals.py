@@ -108,7 +108,9 @@ def _block_signals() -> None:
 
 
 def _unblock_signals() -> None:
-    blocked = vars(_forking).pop("blocked", None)
+    """Undo `_block_signals` after a fork, in the parent and in the child."""
+    blocked = getattr(_forking, "blocked", None)
+    _forking.blocked = None  # this thread's next fork may block nothing
     if blocked:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
 

@@ -66,7 +66,7 @@ class SightingCache:
         # A copy from a slower interface can arrive after the update or goodbye that superseded it.
         self._superseded = deque[tuple[int, bytes]](maxlen=_MAX_SUPERSEDED_RECORDS)
         self._superseded_ticks = math.ceil(MAX_REPLY_DELAY_SECONDS * TICKS_PER_PERIOD / period)
-        self._full = False
+        self._full = False  # the last answer of `_has_room` was no
 
     def watch(self, key: object, kind: str, callback: Callback) -> None:
         """Subscribe to a kind of announcement, starting with the ones already known."""
@@ -105,8 +105,9 @@ class SightingCache:
 
     def receive(self, text: bytes, source: str, *, ended: bool) -> None:
         """Process TXT data received from the address `source`. `ended` means that its TTL is 0."""
+        # 1. Data that is already cached is a heartbeat.
         known = self._by_text.get(text)
-        if known and not ended:  # a heartbeat
+        if known and not ended:
             known.expires = self.tick + known.lifetime_ticks
             if source == known.sighting.source:
                 known.source_expires = known.expires
@@ -115,20 +116,23 @@ class SightingCache:
                 known.source_expires = known.expires
                 self._notify("changed", known.sighting)
             return
+
+        # 2. Anything else withdraws or replaces what is cached under its name.
         name = peek_name(text)
-        known = self.known.get(name)
+        before = self.known.get(name)
         if ended or text == goodbye(name):
-            if known:
-                self._superseded.append((self.tick, known.text))
+            if before:
+                self._superseded.append((self.tick, before.text))
                 self.forget(name)
         elif name and not self._was_just_superseded(text):
-            self._update(name, text, source, known)
+            self._update(name, text, source, before)
 
     def _was_just_superseded(self, text: bytes) -> bool:
         earliest = self.tick - self._superseded_ticks
         return any(text == old_text and tick >= earliest for tick, old_text in self._superseded)
 
     def _update(self, name: str, text: bytes, source: str, before: CachedAnnouncement | None) -> None:
+        """Handle new TXT data: a query, a new announcement, or an update of the announcement `before`."""
         sighting = parse(text)
         if sighting is None:
             return

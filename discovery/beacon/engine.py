@@ -99,24 +99,25 @@ class Engine:
         self.cache = SightingCache(period, self.schedule_reply)
         host = socket.gethostname().partition(".")[0]
         label = re.sub("[^A-Za-z0-9-]", "-", host)[:50]  # leaves room for the suffix in a DNS label
-        self.host = host, f"{label}-{secrets.token_hex(4)}.local."  # for instance names, and for our records
+        record_host = f"{label}-{secrets.token_hex(4)}.local."
+        self.host = host, record_host  # (the host in instance names, the host in our records)
         self.next_heartbeat_tick = 0
         self.last_heartbeat_at = uptime()
         self.revisions = itertools.count(1)
-        self.local: dict[str, LocalAnnouncement] = {}
-        self.by_key: dict[str, LocalAnnouncement] = {}
+        self.local: dict[str, LocalAnnouncement] = {}  # by name
+        self.by_key: dict[str, LocalAnnouncement] = {}  # the same announcements, by service key
         # Queues of service keys. The state is looked up when a key's turn comes, so what is sent is always current.
         self.changes: OrderedDict[str, None] = OrderedDict()
         self.repeats: OrderedDict[str, None] = OrderedDict()
         self.goodbyes: OrderedDict[str, None] = OrderedDict()  # announcement names
         self.burst = 1  # peak queue length since the queues were last empty
-        self.sending: asyncio.TimerHandle | None = None
+        self.sending: asyncio.TimerHandle | None = None  # the timer of the next batch; None with empty queues
         self.query_pending = False  # whether a query has arrived since the last reply
         self.reply_scheduled = False  # whether a timer will call `reply`
-        self.refreshing: asyncio.Task[None] | None = None
-        self.heartbeat: asyncio.TimerHandle | None = None
-        self.opened = contextlib.ExitStack()
-        self.logged = set[object]()
+        self.refreshing: asyncio.Task[None] | None = None  # runs `follow_network`, which clears this
+        self.heartbeat: asyncio.TimerHandle | None = None  # the timer of the next `tick`
+        self.opened = contextlib.ExitStack()  # closing it stops the loop
+        self.logged = set[object]()  # the kinds of error that `log_error` has seen
         self.network_is_up = True  # whether the last network refresh succeeded
 
     @classmethod
@@ -253,7 +254,10 @@ class Engine:
             self.loop.call_later(random.uniform(0, reply_window_seconds(len(self.cache.known))), self.reply)
 
     def reply(self) -> None:
-        """Repeat all announcements if a query has arrived since the last reply."""
+        """Repeat all announcements if a query has arrived since the last reply.
+
+        Each reply schedules this method again for the end of its cooldown. A call that finds no query ends that chain.
+        """
         if not self.query_pending:
             self.reply_scheduled = False
             return
@@ -274,10 +278,15 @@ class Engine:
         would starve its goodbyes, or starve its heartbeats until its other announcements expired.
         """
         self.sending = None
+
+        # 1. Take the batch from the queues.
         waiting = len(self.changes) + len(self.repeats)
         self.burst = max(self.burst, waiting) if waiting else 1
-        keys = _take_batch([self.changes] * _CHANGES_PER_REPEAT + [self.repeats])
+        turns = [self.changes] * _CHANGES_PER_REPEAT + [self.repeats]
+        keys = _take_batch(turns)
         gone = _take_batch([self.goodbyes])
+
+        # 2. Send the current state of each entry. It may have been withdrawn, or added again, since it was queued.
         with self.logging_errors():
             for key in keys:
                 if key not in self.by_key:
@@ -288,6 +297,8 @@ class Engine:
             for local in current:
                 local.sent = True
             self.network.announce([self.service(local) for local in current])
+
+        # 3. Schedule the next batch.
         longest_gap = self.period / 2 * _BATCH_ANNOUNCEMENTS / self.burst  # sends the whole burst in half a period
         self.send_soon(min(_BATCH_GAP_SECONDS, longest_gap))
 

@@ -34,6 +34,7 @@ def available_loop() -> contextlib.AbstractContextManager[BeaconLoop]:
     """Like `running_loop`, but reuse a beacon's loop under gevent or eventlet, where only one loop can run."""
     with contextlib.suppress(RuntimeError):  # no loop is running
         loop = asyncio.get_running_loop()
+        # Only green threads can see a beacon's running loop from outside the beacon's own thread.
         if isinstance(loop, BeaconLoop) and threading.current_thread().name != THREAD_NAME:
             return contextlib.nullcontext(loop)
     return running_loop()
@@ -46,7 +47,9 @@ def running_loop() -> Iterator[BeaconLoop]:
     Raises:
         OSError, RuntimeError: no file descriptor or no thread is left for the loop.
     """
-    with contextlib.ExitStack() as spares:  # a loop needs three descriptors; without them it prints an error later
+    # Open and close the three descriptors that a loop needs. If there are none, we thus fail before creating the loop:
+    # a half-built one would print an error when it is garbage-collected.
+    with contextlib.ExitStack() as spares:
         for _ in range(3):
             spares.enter_context(socket.socket())
     loop = BeaconLoop()

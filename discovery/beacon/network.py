@@ -56,7 +56,7 @@ class MdnsNetwork:
         self.addresses: list[str] = []  # of all interfaces, for the TXT record
         self._link_addresses: dict[MdnsLink, tuple[str, ...]] = {}  # of each interface, for the A and AAAA records
         self._opened_for: list[Interface] | None = None  # the interfaces of the last `refresh`, or None if it failed
-        self._logged: set[int | None] = set()
+        self._logged: set[int | None] = set()  # the error numbers that `_log_error` has logged
 
     def is_stale(self) -> bool:
         """Return whether the addresses changed, or the last `refresh` failed on some interface."""
@@ -72,7 +72,7 @@ class MdnsNetwork:
             OSError, ImportError: no interface is usable, or the interfaces cannot be listed.
         """
         found = interfaces(self._chosen)
-        self._opened_for = None
+        self._opened_for = None  # until every link is open, `is_stale` asks for another refresh
         selected = select_links(found, chosen=self._chosen is not None)
         wanted = [part for link in selected for part in link.by_network()]
 

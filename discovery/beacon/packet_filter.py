@@ -65,8 +65,8 @@ class FilteredTransport(asyncio.DatagramTransport):
         self._on_error = on_error
         self._loop = asyncio.get_running_loop()
         self._reading = False
-        self._window_ends = 0.0
-        self._unicast_budget = 0
+        self._window_ends = 0.0  # when `_can_unicast` refills the budget
+        self._unicast_budget = 0  # the packets left until then; `sendto` spends them
         group = socket.inet_pton(sock.family, GROUPS[link.version])
         index = struct.pack("@i", link.number)
         # The first and last field of the in_pktinfo or in6_pktinfo of a multicast packet on this interface.
@@ -104,6 +104,7 @@ class FilteredTransport(asyncio.DatagramTransport):
         self._sock.close()
 
     def _can_unicast(self) -> bool:
+        """Refill the budget if its second is over, and return whether any of it is left."""
         now = self._loop.time()
         if now >= self._window_ends:
             self._window_ends = now + 1

@@ -63,9 +63,10 @@ class Responder(RecordUpdateListener):
         self._on_conflict = on_conflict
         self._on_error = on_error
         self._transports: list[FilteredTransport] = []
-        self._services: dict[str, tuple[ServiceRecords, ServiceInfo]] = {}
-        self._broadcasts: dict[str, asyncio.Task[None]] = {}
-        self._parsed: dict[bytes, list[tuple[str, bytes, bool]]] = {}  # key, data and "TTL is 0" of each TXT record
+        self._services: dict[str, tuple[ServiceRecords, ServiceInfo]] = {}  # by service key
+        self._broadcasts: dict[str, asyncio.Task[None]] = {}  # the change that is being sent, by service key
+        # The TXT records of recent packets, by packet. Each record is its key, its data and whether its TTL is 0.
+        self._parsed: dict[bytes, list[tuple[str, bytes, bool]]] = {}
         self._txt_records: list[tuple[str, bytes, bool]] = []  # of the packet that zeroconf is parsing
 
     async def open(self) -> None:
@@ -74,6 +75,7 @@ class Responder(RecordUpdateListener):
         Raises:
             OSError: the interface is unusable, or zeroconf bypassed the packet filter.
         """
+        # While zeroconf starts, `BeaconLoop` passes each of its sockets to this factory, which fills `_transports`.
         transport_factory.set(self._make_transport)
         # zeroconf selects an IPv4 interface by address, and an IPv6 one by index.
         interfaces = self.link.source_addresses if self.link.version == 4 else [self.link.number]
@@ -175,13 +177,14 @@ class Responder(RecordUpdateListener):
         for 0.8 s, which is longer than the shortest heartbeat period.
         """
         txt_records = self._parsed.get(data)
-        if txt_records is None:
+        if txt_records is None:  # a new packet: parse it, and cache it unless it has a goodbye
             txt_records = self._parse(protocol, data, sender)
             if txt_records and not any(expired for _, _, expired in txt_records):
                 if len(self._parsed) >= MAX_PARSED_PACKETS:
-                    del self._parsed[next(iter(self._parsed))]
+                    oldest = next(iter(self._parsed))
+                    del self._parsed[oldest]
                 self._parsed[data] = txt_records
-        else:
+        else:  # a repeated packet: zeroconf only needs to see it if it is our own
             first_key, _, _ = txt_records[0]
             if first_key in self._services:  # zeroconf rate-limits replies by when it last saw its own records
                 self._parse(protocol, data, sender)

@@ -119,8 +119,9 @@ class Board:
         self._period = period
         self._participants: tuple[BoardParticipant, ...] = ()
         self._store: Register | None = None  # borrowed from a participant
-        self._stores_to_close: list[Register] = []
-        self._notices: Notices = {}
+        self._stores_to_close: list[Register] = []  # `leave` adds them, and the board's thread closes them
+        self._notices: Notices = {}  # this process's announcements, as of the last poll
+        # What each subscriber has been told, by name. A subscriber is a kind and a callback.
         self._delivered: dict[tuple[str, _Callback], dict[str, Properties]] = {}
         self._suspects: dict[tuple[str, _Callback, str], float] = {}  # when to redeliver each evicted announcement
         self._writer = BoardWriter(period)
@@ -128,7 +129,7 @@ class Board:
         self._due = uptime() + random.uniform(0, LAZY_START_HEARTBEATS * period)  # of our next heartbeat
         self._last_failure = uptime()
         self._warned = False  # whether the current outage has been logged
-        self._hints: Hints | None = None
+        self._hints: Hints | None = None  # the roster's change notifications, once a participant wants haste
         self._waiting: deque[threading.Event] = deque()  # set when the next poll completes
         self._lock = threading.Lock()
         self._ended = threading.Event()
@@ -244,12 +245,18 @@ class Board:
     def _deliver(self) -> None:
         """Deliver changes to the participants' callbacks."""
         known = [self._notices, *self._reader.notices()]
+
+        # 1. Forget that the due suspects were delivered, so that step 3 delivers those that still exist again.
         for (kind, callback, name), due in list(self._suspects.items()):
             if due <= uptime():
                 del self._suspects[kind, callback, name]
                 self._delivered.get((kind, callback), {}).pop(name, None)
+
+        # 2. Drop the subscribers that have left. New ones have been told nothing.
         subscribers = {(participant.kind, participant.heard) for participant in self._participants}
         self._delivered = {subscriber: self._delivered.get(subscriber, {}) for subscriber in subscribers}
+
+        # 3. Tell each subscriber what differs from what it knows.
         for (kind, callback), before in self._delivered.items():
             current = _of_kind(kind, known)
             self._delivered[kind, callback] = current
@@ -264,13 +271,17 @@ class Board:
     # The methods below access the store. If one fails partway, the next poll finishes the work.
 
     def _register(self) -> FullRegister:
-        """Return the register that holds the board. With several servers, the whole board is on one of them."""
+        """Return the register that holds the board. With several servers, the whole board is on one of them.
+
+        This also switches to the oldest participant's connection, and closes the ones that were left to us. Once all
+        participants have left, the last connection stays open, so that `_run` can delete our keys.
+        """
         participants = self._participants
         store = participants[0].store if participants else self._store
         assert store
         if store is not self._store:
             self._store = store
-            self._hints = None
+            self._hints = None  # `_poll` subscribes again, on the new connection
         for unused in [unused for unused in self._stores_to_close if unused is not store]:
             self._stores_to_close.remove(unused)
             unused.close()  # our last poll may have reopened it after its owner closed it
@@ -283,7 +294,7 @@ class Board:
         writer = self._writer
         reader = self._reader
         store = self._register()
-        waiting = len(self._waiting)  # a later `settle` needs the next poll
+        settle_callers = len(self._waiting)  # counted now, because a later `settle` needs the next poll
         due = uptime() >= self._due
         eager = self._is_eager()
         if eager and self._hints is None:
@@ -293,7 +304,7 @@ class Board:
         watched = reader.watched() if due else {}
         names = [ROSTER, sheet_key(writer.id), *map(pulse_key, watched)]
         roster_version, sheet_version, *pulses = store.versions(names)
-        everything = eager or waiting > 0
+        everything = eager or settle_callers > 0
         lacks_sheets = everything and not reader.complete
         must_read = roster_version is None or roster_version != reader.version or lacks_sheets
         if must_read:
@@ -314,13 +325,13 @@ class Board:
                 reader.remove(store, dead)
 
         # 4. Tell the participants, and the callers of `settle`.
-        if must_read or due or waiting:
+        if must_read or due or settle_callers:
             self._deliver()
         if self._warned:
             log.info("the store is reachable again")
         self.trouble = ""
         self._warned = False
-        for _ in range(waiting):
+        for _ in range(settle_callers):
             self._waiting.popleft().set()
 
 

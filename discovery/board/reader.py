@@ -40,6 +40,7 @@ class RemoteProcess:
     since: float
     """When it last showed a sign of life, or when monitoring started."""
     alive: bool
+    """Whether its announcements are delivered. A sign of life sets this, and `find_dead` clears it."""
     watched: bool = True
     """Whether its pulse was checked in the last heartbeat. If not, `pulse` and `since` are out of date."""
 
@@ -122,6 +123,7 @@ class BoardReader:
             elif pulse is not None and pulse != process.pulse:
                 process.pulse = pulse
                 process.saw_sign_of_life(now)
+            # Silence counts only since our last failed request: an outage also keeps a live process from writing.
             elif now - max(process.since, last_failure) > self.lifetime(process.sheet.period):
                 process.alive = False
                 dead[key] = process
@@ -165,10 +167,11 @@ class BoardReader:
         """Record the sheet of a new or changed process."""
         sheet = read_sheet(cell.data) if cell else None
         if key not in self.known:
-            if sheet is None:  # lost; a live process will rewrite it
+            if sheet is None:  # lost; a live process rewrites it, and revision -1 makes us fetch it again
                 sheet = Sheet(revision=-1, period=self._period, notices={})
             alive = pulse is not None and is_recent(pulse.data, time.time(), self.lifetime(sheet.period))
             pulse_version = pulse.version if pulse else None
+            # `read` calls `_forget_departed` next, which fills in the epoch.
             self.known[key] = RemoteProcess(epoch="", sheet=sheet, pulse=pulse_version, since=uptime(), alive=alive)
         elif sheet:
             process = self.known[key]

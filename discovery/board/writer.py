@@ -52,14 +52,20 @@ class BoardWriter:
             due: whether a heartbeat is due.
         """
         self.may_have_keys = True
+        # 1. List this process before it has keys. That is not needed where abandoned keys expire by themselves.
         if self.id not in roster.revisions and not _keys_expire(store):
             enroll(store, {self.id: 0})  # no sheet has revision 0, so readers fetch ours after the next roster write
+
+        # 2. Write the pulse and the sheet.
         if due or self._pulse_version is None:
             pulse = f"{time.time():.3f} {secrets.token_hex(4)}"
             self._pulse_version = _put(store, pulse_key(self.id), pulse.encode(), self._pulse_version)
-        if version is None or version != self._sheet_version or notices != self.sheet.notices:
+        is_sheet_lost = version is None or version != self._sheet_version
+        if is_sheet_lost or notices != self.sheet.notices:
             self.sheet = self.sheet._replace(revision=self.sheet.revision + 1, notices=notices)
             self._sheet_version = _put(store, sheet_key(self.id), self.sheet.encode(), self._sheet_version)
+
+        # 3. List the sheet's revision, which makes readers fetch it.
         if roster.revisions.get(self.id) != self.sheet.revision:
             enroll(store, {self.id: self.sheet.revision})
 
@@ -76,6 +82,7 @@ def enroll(store: FullRegister, new: Mapping[str, int], gone: AbstractSet[str] =
     """Add or update the `new` roster entries, and remove the `gone` ones."""
 
     def attempt() -> bool:
+        """Return False if another process changed the roster between our read and our write."""
         cell = store.read(ROSTER)
         epoch, before = read_roster(cell.data if cell else b"")
         after = {key: before[key] for key in before.keys() - gone}
@@ -89,7 +96,7 @@ def enroll(store: FullRegister, new: Mapping[str, int], gone: AbstractSet[str] =
     retry = retrying(
         SystemClock(), first=0.01, longest=0.5, retry=retry_if_result(operator.not_), wake=threading.Event()
     )
-    retry(attempt)  # other processes write concurrently
+    retry(attempt)  # until it returns True
 
 
 def remove(store: FullRegister, ids: AbstractSet[str]) -> None:

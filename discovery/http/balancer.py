@@ -48,6 +48,7 @@ class Balancer:
         """When each cooldown ends, and who announced the endpoint. Replaced, never mutated, so it needs no lock."""
 
     def __getstate__(self) -> dict[str, Any]:
+        """Leave out the finder and the cooldowns. The copy's `finder` property gets the finder back by its key."""
         if self._finder is not None:
             _copied_finders[self._finder_key] = self._finder
         return vars(self) | {"_finder": None, "_cooling": {}}
@@ -125,8 +126,8 @@ class Failover:
         self.request = ServiceRequest.parse(url)
         self._balancer = balancer
         self._last_resort = last_resort
-        self._tried: dict[HttpEndpoint, frozenset[str]] = {}
-        self._error: Exception | None = None
+        self._tried: dict[HttpEndpoint, frozenset[str]] = {}  # see `Failures`
+        self._error: Exception | None = None  # of the last failed connection
 
     def poll(self) -> HttpEndpoint | None:
         """Return the next provider to try, or None if none is known. Does not block."""

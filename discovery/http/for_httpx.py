@@ -247,6 +247,7 @@ class _HttpxFailover(Failover):
         return url
 
     def _remember_failure(self, provider: HttpEndpoint) -> None:
+        """Note the provider on the caller's request. If that is sent again, `__init__` makes it a last resort."""
         self._original.extensions = {**self._original.extensions, _FAILED_AT: {*self._last_resort, provider}}
 
 

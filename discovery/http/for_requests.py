@@ -37,6 +37,11 @@ class _Attempt:
 
 
 _attempt: ContextVar[_Attempt | None] = ContextVar("attempt", default=None)
+"""The attempt that this thread is making, if any. `Adapter._send_with_failover` sets it around each send.
+
+It reaches two places that requests calls without an argument of ours: `_ReportsConnectFailure` marks it as failed, and
+`Adapter.max_retries` turns off urllib3's retries while it is set.
+"""
 
 
 class Adapter(HTTPAdapter):
@@ -90,12 +95,13 @@ class Adapter(HTTPAdapter):
         options |= dict(zip(positional_names, args, strict=False))
         options.pop("proxies", None)  # a proxy would hide whether a provider is reachable
         retries = self.max_retries
-        used = set[HttpEndpoint]()
+        used = set[HttpEndpoint]()  # the providers that may have received this request; a retry prefers the others
         method = request.method or ""
         while True:
             try:
                 response = self._send_with_failover(request, used, options)
             except (requests.ConnectionError, requests.Timeout) as exc:
+                # Retry on an error, if the policy allows it and the body can be sent again.
                 remaining = _retries_after(exc, request, retries)
                 if remaining is None or not _rewind(request):
                     raise

@@ -62,7 +62,8 @@ class Finder:
         self.probe_timeout = probe_timeout
         self._start = start
         self._interfaces = interfaces
-        self._pending: dict[Call, Address] = {}  # each dict operation is atomic, so there is no lock
+        # The calls that wait for a response. Each dict operation is atomic, so there is no lock.
+        self._pending: dict[Call, Address] = {}
         self._probed: set[Server] = set()  # the servers that have a probe thread
         # `forget` probes a lost server only if it has pending calls, so it misses a call that is just starting. It
         # therefore counts each loss first. A thread that sees the count change across its own step starts the probe.
@@ -131,11 +132,13 @@ class Finder:
         That is the case if `maybe_executed` is False or the server has no such object. After any other error, a retry
         could run the call twice.
         """
+        # 1. Leave a provider that is known to be unhealthy or a former leader.
         replacement = self.view.replacement(proxy._wanted, str(proxy._address))
         if replacement:
             proxy._address = remote_address(replacement.url) or proxy._address
         tried: set[Address] = set()
         while True:
+            # 2. Make the call. Only an error that allows a retry gets past this step.
             address = proxy._address
             try:
                 return self._call_once(address, method, args, kwargs, proxy._within)
@@ -150,6 +153,8 @@ class Finder:
                 self._suspect_url(str(address))
                 error = exc
             tried.add(address)
+
+            # 3. Point the proxy at a provider that has not been tried, or give up with that error.
             with contextlib.suppress(DiscoveryError):
                 self._start()
             seconds = min(RESTART_WAIT_SECONDS, proxy._within or RESTART_WAIT_SECONDS)
@@ -235,13 +240,14 @@ class Finder:
         An answer counts as a heartbeat: a provider whose methods hold the GIL misses probes, but its calls return.
         """
         address = Address("-", *server)  # no such object, but any response proves liveness
-        losses = -1  # differs from any count, so the loop runs at least once
+        losses_seen = -1  # `_losses` at the last probe; -1 differs from any count, so there is always a first probe
         try:
-            while self._may_be_lost(server, losses):
-                losses = self._losses
+            while self._may_be_lost(server, losses_seen):
+                losses_seen = self._losses
                 pause = self.probe_timeout
                 if not self._responds(address, (ConnectionLost,)):
                     self.lost(address)
+                    # The seconds that the server has left to answer, counted from its last answer.
                     patience = EXPIRY_HEARTBEATS * self.probe_timeout - self.client._pool.silence(server)
                     if patience > 0:
                         pause = min(pause, patience)
@@ -252,7 +258,8 @@ class Finder:
                 threading.Event().wait(pause)
         finally:
             self._probed.discard(server)
-        if self._may_be_lost(server, losses):  # a call may have started after the last check
+        # A call that started after our last check saw the server in `_probed`, and so started no probe of its own.
+        if self._may_be_lost(server, losses_seen):
             self._probe(server)
 
     def _may_be_lost(self, server: Server, losses: int) -> bool:

@@ -84,10 +84,10 @@ class HealthMonitor:
         self._failure_limit = failures
         self._health = _Health.UNCHECKED
         self._reason = NOT_CHECKED_YET  # the text to announce
-        self._failures = 0
-        self._has_passed = False
+        self._failures = 0  # consecutive ones
+        self._has_passed = False  # ever; until then, a refused connection may mean that the server is still starting
         self._subscriber: Callable[[str], object] = lambda reason: None
-        self._checked = threading.Event()
+        self._checked = threading.Event()  # set by the first result
         self._stopped = threading.Event()
         self._lock = threading.Lock()
 
@@ -115,7 +115,7 @@ class HealthMonitor:
 
     def _run(self) -> None:
         while not self._stopped.is_set():
-            refused = isinstance(self._check(), ConnectionRefusedError)
+            refused = isinstance(self._check(), ConnectionRefusedError)  # `_check` also records the result
             is_starting = refused and self._is_address and not self._has_passed
             pause = min(self._interval, STARTUP_POLL_SECONDS) if is_starting else self._interval
             self._stopped.wait(pause)
@@ -147,7 +147,7 @@ class HealthMonitor:
         timer.join()
         if overdue.is_set():  # the timer has recorded it
             return error
-        if uptime() - started >= self._timeout:
+        if uptime() - started >= self._timeout:  # too slow, but it finished before the timer got to run
             self._record_failure(timed_out)
         elif reason:
             self._record_failure(_printable(reason))

@@ -46,6 +46,7 @@ class HTTPCheck:
         """Return why the response is a failure, or an empty string. Raises `OSError` or `HTTPException`."""
         hops = _Hops(self._address)
         opener = request.OpenerDirector()
+        # Unlike `build_opener`, this list has no handler for proxies, files or FTP.
         for handler in (
             hops,
             _Connector(self._context),
@@ -133,6 +134,7 @@ class _Hops(request.BaseHandler):
         return len(self.urls) > 1
 
     def http_request(self, hop: request.Request) -> request.Request:
+        """Prepare a request. urllib finds this hook by its name, and calls it again for each redirect."""
         first = self._address
         target = _without_credentials(urlsplit(hop.full_url))
         hop.full_url = target.geturl()

@@ -89,11 +89,11 @@ class Loan(Generic[T]):
         self.address = ""
         self.provider: Provider | None = None
         self._remote_address: Address | None = None  # None for a `url=` service
-        self._expires = 0.0
+        self._expires = 0.0  # until when the loan is guaranteed; the renewing thread moves it
         self._wakeup = Wakeup()  # of the latest entry
-        self._is_canceled = False
-        self._in_use = threading.Lock()  # never waited for
-        self._returned = threading.Event()
+        self._is_canceled = False  # outlives `_wakeup`, so that `cancel` also ends all later entries
+        self._in_use = threading.Lock()  # held from entry to exit, and never waited for
+        self._returned = threading.Event()  # we have ended the loan, so a failed renewal is no loss
         self._forked = fork_detector()
 
     def __repr__(self) -> str:
@@ -133,7 +133,7 @@ class Loan(Generic[T]):
     def _wait_for_grant(self) -> Grant:
         self._wakeup = Wakeup()
         on_cancel(self._wakeup.cancel)  # a canceled task ends only this entry
-        if self._is_canceled:
+        if self._is_canceled:  # checked after the swap, because `cancel` may have reached only the old wakeup
             self._wakeup.cancel()
         return self._acquire(self._wakeup)
 
@@ -171,7 +171,7 @@ class Loan(Generic[T]):
 
     def _finish(self, kind: object, error: object) -> None:
         """Return the loan, and raise `LoanLost` if it ended before its block."""
-        try:
+        try:  # look before `_return`, after which `remaining` is always 0
             is_caused_by_loss = self._is_caused_by_loss(error)
             ended = self.remaining() == 0
         finally:
@@ -183,7 +183,10 @@ class Loan(Generic[T]):
             raise LoanLost(message)
 
     def _is_caused_by_loss(self, error: object) -> bool:
-        """Return whether `error` is from a call to the service that failed because the loan has ended."""
+        """Return whether `error` is from a call to the service that failed because the loan has ended.
+
+        If the owner rejected the call, this also sets `reason`, which the renewing thread may not have done yet.
+        """
         if self._remote_address is None or not is_failed_call(error, self._remote_address):
             return False
         if isinstance(error, NoSuchObject):

@@ -72,7 +72,7 @@ class Publisher:
     ) -> None:
         self.offers: dict[str, Offer] = {}  # by `Offer.key`, like the other dicts and sets
         self.announced: set[str] = set()  # the names of their announcements
-        self._latest: Offer | None = None  # the most recently added offer
+        self._latest: Offer | None = None  # the most recently added offer, even if it has been withdrawn
         self._owner = DeviceOwner(server)
         self.loans = self._owner.queue
         self.listen = listen
@@ -86,14 +86,14 @@ class Publisher:
         self._established = ""  # the name of our last announcement that passed the wait for rivals
         self._last_fast_claim_at = 0.0  # a fast claim is one that skips that wait
         self._claimed: set[str] = set()  # names that are being registered now
-        self._served: dict[str, Address | None] = {}
-        self._cleanups: dict[str, Callable[[], object]] = {}
+        self._served: dict[str, Address | None] = {}  # None for a `url=` service
+        self._cleanups: dict[str, Callable[[], object]] = {}  # see `when_removed`
         self._unique: set[str] = set()  # services registered without `shared`
         self._reported_rivals: set[_Rival] = set()
-        self._expiring: TupleSpace | None = None
+        self._expiring: TupleSpace | None = None  # see `_expire`, which creates it
         # `_lock` guards adding and removing offers. Lock order: `_lock`, the lock of `loans`, `_announcing`.
         self._lock = threading.Lock()
-        self._announcing = threading.Lock()
+        self._announcing = threading.Lock()  # held to change `offers`, so that revisions are sent in order
 
     def start(self) -> None:
         """Record that the registry has started listening, and start the maintenance thread."""
@@ -118,13 +118,18 @@ class Publisher:
         if previous and 0 < previous.fence < draft.fence:
             self.withdraw(previous)  # re-elected before the end of the previous term was noticed
         with self._claim(service_url.app, draft.key):
+            # 1. Check that no known provider stands in the way.
             self._discover_providers(service_url, shared=not draft.unique)
             if draft.unique or any(other.unique for other in self._view.providers(service_url)):
                 self._check_name_free(service_url, None)
+
+            # 2. Announce the offer.
             draft = self._with_scope(draft)
             self._warn_if_behind_nat(draft)
             skip_wait = draft.unique and self._is_uncontested(service_url.app)
             mine = self._publish(draft, target, unhealthy, skip_wait=skip_wait)
+
+            # 3. Check that no rival has claimed the name at the same time. After any failure, take the offer back.
             try:
                 if skip_wait:
                     self._pace_fast_claim(service_url)
@@ -295,7 +300,7 @@ class Publisher:
             mine = self._owner.add(offer, lent, address, partial(self._change, key), history)
             self._latest = mine
             try:
-                if unhealthy is not None:  # a failure must always fit in the announcement
+                if unhealthy is not None:  # it has a health check, so raise now unless the longest reason would fit
                     largest = replace(mine, unhealthy="-" * MAX_REASON_BYTES)
                     beacon.pack(largest.properties(self._secret, time.time()))
                 with self._announcing:

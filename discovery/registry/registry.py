@@ -117,7 +117,8 @@ class Registry(ServiceConsumer):
         timeout: Duration | None = None,
         heartbeat: Duration = beacon.HEARTBEAT_SECONDS,
     ) -> None:
-        self._arguments = {name: value for name, value in locals().items() if name != "self"}  # for a forked child
+        # `_reset_after_fork` calls `__init__` again with these. This is first, so `locals()` has nothing else.
+        self._arguments = {name: value for name, value in locals().items() if name != "self"}
         if store is not None and ring is not None:
             raise TypeError("Pass either store= or ring=, not both")
         self.app = check_name(app or default_app(socket.gethostname(), os.getpid()), "app")
@@ -130,10 +131,10 @@ class Registry(ServiceConsumer):
         self._started = False
         self._interfaces = interfaces
         self._refusal_log = LogThrottle(log, SystemClock())
-        self._closed = threading.Event()
-        self._lock = threading.Lock()
+        self._closed = threading.Event()  # set when closing begins; the view stays open until any drain is over
+        self._lock = threading.Lock()  # guards changes to `_started`
         self._starting = threading.Lock()  # held while the transport starts, which can be slow
-        self._signals: SignalQueue | None = None
+        self._signals: SignalQueue | None = None  # the queue on which `serve_forever` waits
 
         self._protection = protection = Protection(shared_key, secret, access, tls)
         call_timeout = None if timeout is None else validate_timeout(timeout)
@@ -422,15 +423,17 @@ class Registry(ServiceConsumer):
     def _reset_after_fork(self) -> None:
         """Reinitialize in a forked child, which has none of the threads. Celery and gunicorn fork after importing."""
         if not self._closed.is_set():
-            finder = self._finder
+            inherited_finder = self._finder
             try:
                 Registry.__init__(self, **self._arguments)
             except Exception as exc:  # noqa: BLE001 - the other fork handlers must still close inherited sockets
                 self._closed.set()
                 log.warning("this forked process has no registry: %s", exc)  # e.g. the certificate is unreadable
                 return
-            vars(finder).update(vars(self._finder))  # inherited proxies refer to the old object
-            self._finder = finder
+            # Proxies from before the fork refer to the inherited finder. So keep that object, but give it all the
+            # attributes of the one that `__init__` has just built.
+            vars(inherited_finder).update(vars(self._finder))
+            self._finder = inherited_finder
 
     def _on_announcement(self, name: str, properties: Properties | None, source: str = "") -> None:
         """Handle an announcement from the transport. `properties` is None if it was withdrawn or has expired."""

@@ -94,9 +94,9 @@ class _Writer:
         self._where = where
         self._ended = ended
         self._heartbeat = heartbeat
-        self._wanted: dict[str, Properties] = {}
-        self._written: dict[str, tuple[Properties, RemoteEntry]] = {}  # writer thread only
-        self._ring: RemoteSpace | None = None
+        self._wanted: dict[str, Properties] = {}  # what the ring should hold, by name
+        self._written: dict[str, tuple[Properties, RemoteEntry]] = {}  # what we wrote; writer thread only
+        self._ring: RemoteSpace | None = None  # the listener's thread sets this through `use_ring`
         self._renewed: RemoteSpace | None = None  # the ring of the last renewal
         self._due = 0.0  # when the next renewal is due
         self._lock = threading.Lock()
@@ -134,7 +134,7 @@ class _Writer:
             self._wake.clear()
         for name, (_, entry) in self._written.items():
             if not self._try_delete(name, entry):
-                return
+                return  # the ring is probably down, so leave the other tuples to expire too
 
     def _write(self) -> None:
         """Perform the writes, renewals and deletions that are due."""
@@ -156,15 +156,17 @@ class _Writer:
     def _write_offer(self, ring: RemoteSpace, name: str, properties: Properties, *, renew: bool) -> None:
         """Write an offer, unless the ring has its current state. With `renew`, first renew its existing tuple."""
         ttl = EXPIRY_HEARTBEATS * self._heartbeat
-        written, entry = self._written.get(name, (None, None))
-        if entry is not None and renew and not entry.renew(ttl):
-            entry = None  # the ring no longer has it
-        if entry is not None and written == properties:
+        old_properties, old_entry = self._written.get(name, (None, None))
+        if old_entry is not None and renew:
+            is_in_ring = old_entry.renew(ttl)
+            if not is_in_ring:
+                old_entry = None  # write the offer as if it were new
+        if old_entry is not None and old_properties == properties:
             return
-        added = ring.write((ANNOUNCEMENT_KIND, name, dict(properties)), ttl)
-        self._written[name] = properties, added
-        if entry is not None:
-            entry.cancel()
+        new_entry = ring.write((ANNOUNCEMENT_KIND, name, dict(properties)), ttl)
+        self._written[name] = properties, new_entry
+        if old_entry is not None:
+            old_entry.cancel()  # after the write, so that the ring is never without the offer
 
     def _try_delete(self, name: str, entry: RemoteEntry) -> bool:
         try:
@@ -204,11 +206,11 @@ class _Listener:
         self._finger = finger
         self._on_announcement = on_announcement
         self._on_ring = on_ring
-        self._known: dict[str, Properties] = {}
+        self._known: dict[str, Properties] = {}  # the offers that were passed to `on_announcement`, by name
         self._unconfirmed: dict[str, float] = {}  # expiry of each offer not seen since the reconnect
         self._suspects: dict[str, float] = {}  # when to recheck each evicted offer
         self._lock = threading.Lock()  # held while `on_announcement` is called, to keep changes in order
-        self._followed: tuple[RemoteSpace, RemoteEvents] | None = None
+        self._followed: tuple[RemoteSpace, RemoteEvents] | None = None  # None while there is no connection
         self._thread = threading.Thread(target=self._run, name="registry listener", daemon=True)
 
     @property
@@ -246,20 +248,24 @@ class _Listener:
             retry_forever(self._ended, longest=self._heartbeat, failed=self._on_failure)(self._step)
 
     def _step(self) -> None:
-        """Connect and follow the ring for one heartbeat or, if already connected, until the connection is lost."""
+        """Connect and follow the ring for one heartbeat or, if already connected, until the connection is lost.
+
+        Each return starts a new `retry_forever`, and so resets the backoff. A new connection therefore returns only
+        once it has lasted a heartbeat. If it is lost earlier, the backoff keeps growing.
+        """
         if self._ended.is_set():
             return
         until = inf
         if self._followed is None:
             self._subscribe(self._finger.lookup_ring_any(timeout=CONNECT_TIMEOUT_SECONDS, stop=self._ended))
-            until = uptime() + self._heartbeat  # an earlier loss counts as a failed attempt, so the backoff grows
+            until = uptime() + self._heartbeat
         assert self._followed is not None
         ring, events = self._followed
         is_connected = False
         try:
             is_connected = self._follow(ring, events, until)
         finally:
-            if not is_connected:
+            if not is_connected:  # after an error, or on shutdown
                 self._on_ring(None)
                 self._followed = None
                 events.drop()
@@ -278,7 +284,7 @@ class _Listener:
             events.drop()
             raise
         self._followed = ring, events
-        if self._ended.is_set():
+        if self._ended.is_set():  # `stop` may have run before there was a stream to cancel
             events.cancel()
         self._on_ring(ring)
 
@@ -302,7 +308,7 @@ class _Listener:
             name, properties = _unpack_offer(event.tuple)
             if event.kind == "write":
                 self._on_present(name, properties)
-            elif self._known.get(name) == properties:
+            elif self._known.get(name) == properties:  # the current tuple has gone, and not one that it replaced
                 self._recheck(ring, name)
         return False
 

@@ -57,7 +57,7 @@ class _Providers:
     def __init__(self) -> None:
         self._all: dict[_Key, tuple[Offer, ...]] = {}
         self._available: dict[_Key, tuple[Offer, ...]] = {}
-        self._turns: dict[_Key, dict[Wanted, Iterator[int]]] = {}
+        self._turns: dict[_Key, dict[Wanted, Iterator[int]]] = {}  # a round-robin counter for each filter
 
     def all(self, wanted: Wanted) -> tuple[Offer, ...]:
         return _matching(self._all, wanted)
@@ -67,7 +67,7 @@ class _Providers:
 
     def next_turn(self, wanted: Wanted) -> int:
         """Advance the round-robin counter of one name and filter."""
-        turns = self._turns.get(wanted[:2], {})
+        turns = self._turns.get(wanted[:2], {})  # if the last offer has just gone, the counter is not kept
         if wanted not in turns:  # a random start spreads processes that look up only once
             turns.setdefault(wanted, count(random.randrange(1 << 16)))
         return next(turns[wanted])
@@ -124,11 +124,11 @@ class ServiceView:
         self._rejections: dict[str, tuple[_Key, str]] = {}  # announcement -> (the service it claims, the reason)
         self._unreachable = deque[tuple[Offer, float]](maxlen=MAX_UNREACHABLE_OFFERS)  # (offer, when)
         self._counts: Counter[tuple[str, int] | str | None] = Counter()  # offers per server and per app
-        self._watches: list[OfferWatch[Any]] = []
+        self._watches: list[OfferWatch[Any]] = []  # replaced, never mutated, so a queued change keeps its recipients
         self._undelivered: deque[tuple[list[OfferWatch[Any]], Offer | None, Offer | None]] = deque()  # (to, old, new)
         self._delivering = False  # whether a thread is delivering them
-        self._wakeups: set[threading.Event] = set()
-        self._wants_all = False
+        self._wakeups: set[threading.Event] = set()  # see `notifying`
+        self._wants_all = False  # see `note_listing`
         self._closed = False
         self._lock = threading.Lock()
 
@@ -409,7 +409,7 @@ class ServiceView:
         No lock is held, because a template can run user code that calls the registry. Only one thread delivers at a
         time, which keeps the changes in order.
         """
-        is_deliverer = False
+        is_deliverer = False  # whether it was this call that set `_delivering`
         while True:
             with self._lock:
                 if self._delivering and not is_deliverer:
@@ -417,7 +417,8 @@ class ServiceView:
                 if not self._undelivered:
                     self._delivering = False
                     return
-                self._delivering = is_deliverer = True
+                self._delivering = True
+                is_deliverer = True
                 watches, old, new = self._undelivered.popleft()
             try:
                 for watch in watches:

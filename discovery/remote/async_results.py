@@ -98,7 +98,7 @@ class _GeneratorStream(Stream):
 
     def __init__(self, generator: Generator[Any]) -> None:
         self._generator = generator
-        self._thread = threading.get_ident()
+        self._thread = threading.get_ident()  # the connection's thread, which calls `cancel` when the stream ends
 
     def next_batch(self) -> list[Any] | None:
         value = next(self._generator, _END)
@@ -116,8 +116,8 @@ class _AsyncGeneratorStream(Stream):
     def __init__(self, generator: AsyncGenerator[Any], submit: Callable[[Coroutine[Any, Any, Any]], _Task]) -> None:
         self._generator = generator
         self._submit = submit
-        self._thread = threading.get_ident()
-        self._next: _Task | None = None
+        self._thread = threading.get_ident()  # the connection's thread, which reads the stream
+        self._next: _Task | None = None  # the latest wait for a value
         self._cancelled = False
 
     def next_batch(self) -> list[Any] | None:

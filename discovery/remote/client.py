@@ -224,7 +224,7 @@ class Call:
         self._address = address
         self._within = total_seconds(within, "within", error=BadTime) if within else client.timeout
         self.held = False
-        self._cancelled = False
+        self._cancelled = False  # `cancel` has aborted the connection, so a network error is not the server's fault
         self._sent = False  # the call, or later its confirmation, has been sent, so it may have taken effect
         self._done = False  # the connection is back in the pool
         self._value: Any = None  # the held result
@@ -267,7 +267,7 @@ class Call:
         Raises:
             ConnectionLost: the server did not reply. The exception's `value` is the result.
         """
-        self._sent = False
+        self._sent = False  # a held result takes effect only with its confirmation
         try:
             self._connection.send(Kind.CONFIRM, timeout=self._within)
             self._sent = True
@@ -288,15 +288,16 @@ class Call:
             self._connection.close()
 
     def _finish(self, kind: Kind, result: Any) -> Any:
+        """Return the connection to the pool, and then return or raise the content of the final response."""
         with self._lock:
             self._done = True
             self.held = False
         self._client._pool.release(self._address, self._connection)
         if kind is Kind.ERROR:
-            result = _as_exception(result)
-            if isinstance(result, ConnectionLost):
-                result.maybe_executed = True  # raised by the remote method, about one of its own connections
-            raise result
+            error = _as_exception(result)
+            if isinstance(error, ConnectionLost):
+                error.maybe_executed = True  # raised by the remote method, about one of its own connections
+            raise error
         return result
 
     def _fail(self, exc: BaseException) -> NoReturn:
@@ -346,11 +347,11 @@ class RemoteStream:
                 self._connection.send(Kind.NEXT)
                 self._requested = True
             kind, body = self._connection.receive(total_seconds(timeout, "timeout", error=BadTime))
-            batch = self._client._codec.loads(body)
-            if kind is Kind.BATCH and type(batch) is not list:
+            content = self._client._codec.loads(body)
+            if kind is Kind.BATCH and type(content) is not list:
                 raise BadMessage("Received a batch that is not a list")
         except TimeoutError:
-            raise
+            raise  # it is an `OSError`, but the stream stays open
         except BadMessage:
             self.drop()
             raise
@@ -360,12 +361,14 @@ class RemoteStream:
                 return None
             raise ConnectionLost(f"Connection to {self._address.place} lost: {exc}")._of(self._address) from exc
         self._requested = False
-        if kind is not Kind.BATCH:
-            self._closed = True
-            self._connection.close()
+        if kind is Kind.BATCH:
+            return content
+        # Any other response ends the stream: an error, or a result of None.
+        self._closed = True
+        self._connection.close()
         if kind is Kind.ERROR:
-            raise _as_exception(batch)
-        return batch
+            raise _as_exception(content)
+        return content
 
     def idle(self, seconds: float) -> None:
         """Wait between two batches. Raise `ConnectionLost` as soon as either side closes the stream."""

@@ -49,14 +49,15 @@ class MessageSocket:
     def __init__(self, sock: socket.socket, role: Role, limit: int = MAX_MESSAGE) -> None:
         self.sock = sock
         self.protocol = Protocol(role, limit)
-        self.peer_closed = False
+        self.peer_closed = False  # `receive` has seen the peer close the connection
         self._aborted = False  # this side has shut down the connection
         self.in_call = False  # on a server: a call has arrived, and its response is not completely sent
         self.call_id: object = None  # on a server: identifies the call that is being handled, if any
         self.forwarded = False  # on a client: the server proved that it listens at another address than we dialed
         self._forked = fork_detector()
-        self.since = uptime()  # start of the peer's turn, plus an allowance for transfer time
-        self._timeout = sock.gettimeout()
+        # The server counts a client's silence from here: the start of its turn, plus the time to transfer each byte.
+        self.since = uptime()
+        self._timeout = sock.gettimeout()  # a copy of the socket's timeout; `_set_timeout` changes both
         self._selector = _SELECTOR()
         self._selector.register(sock, selectors.EVENT_READ)
         with contextlib.suppress(OSError):  # fails on macOS if the peer has disconnected; the next read detects that
@@ -98,7 +99,7 @@ class MessageSocket:
         end = inf if whole == inf else uptime() + whole
         while True:
             wait = STALL_TIMEOUT_SECONDS if protocol.partial else timeout
-            if end != inf:
+            if end != inf:  # never wait beyond the time for the whole message
                 if wait is None:
                     wait = whole
                 remaining = max(end - uptime(), _MIN_TIMEOUT_SECONDS)
@@ -112,7 +113,7 @@ class MessageSocket:
                     raise
                 raise ConnectionResetError(f"the peer is unreachable: {exc}") from exc  # the kernel's own timeout
             if not data:
-                self.peer_closed = not self._aborted
+                self.peer_closed = not self._aborted  # our own `abort` also ends the data
                 raise ConnectionResetError("the peer closed the connection")
             message = protocol.receive(data)
             if message is not None:

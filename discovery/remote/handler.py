@@ -105,6 +105,7 @@ class ConnectionHandler:
         raise PermissionError("it has no shared key")
 
     def _handle_call(self, request: bytes | bytearray) -> None:
+        """Run one call and respond. A result or an error is one message, but a `Deferred` may take several."""
         kind = Kind.RESULT
         body = b""
         try:
@@ -123,6 +124,7 @@ class ConnectionHandler:
             self._send_stream(result)
 
     def _invoke(self, body: bytes | bytearray) -> Any:
+        """Decode a call and run its method. This sets `_guard` and `_call`, which `_next_batch` needs later."""
         request = self._codec.loads(body)
         if type(request) is not list or tuple(map(type, request)) != _CALL_FIELD_TYPES:
             raise BadMessage("Malformed call. Expected [object ID, method name, args, kwargs]")
@@ -159,6 +161,7 @@ class ConnectionHandler:
             raise
 
     def _send_pending(self, pending: Pending) -> None:
+        # 1. Wait for the result. A client that disconnects cancels the wait.
         try:
             if pending.ready:
                 result = pending.wait()
@@ -171,6 +174,8 @@ class ConnectionHandler:
             pending.put_back()
             self._connection.send(Kind.ERROR, self._encode_error(exc))
             return
+
+        # 2. Send it. If it is held, wait for the client's confirmation.
         try:
             self._connection.send(kind, body)
             if not pending.held:
@@ -179,6 +184,8 @@ class ConnectionHandler:
         except BaseException:
             pending.put_back()
             raise
+
+        # 3. Commit, and tell the client whether that worked.
         try:
             pending.confirm()
             kind = Kind.RESULT
@@ -189,6 +196,7 @@ class ConnectionHandler:
         self._connection.send(kind, body)
 
     def _send_stream(self, stream: Stream) -> None:
+        """Answer each request with a batch, until a `RESULT` or an `ERROR` has ended the stream."""
         self._connection.in_call = stream.delays_shutdown
         stream._disconnect = self._connection.abort
         try:

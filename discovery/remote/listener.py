@@ -70,6 +70,7 @@ class Listener:
         self._wake_writer, self._wake_reader = socket.socketpair()
         self._own_sockets = [self._listener, self._wake_writer, self._wake_reader]
         self._selector = selectors.DefaultSelector()
+        # Each socket is registered with the callback that `_run` calls when it is readable.
         self._selector.register(self._listener, selectors.EVENT_READ, self._accept)
         self._selector.register(self._wake_reader, selectors.EVENT_READ, lambda: self._wake_reader.recv(4096))
         self._thread = threading.Thread(target=self._run, name=f"server {self.port}", daemon=True)
@@ -81,7 +82,7 @@ class Listener:
     def close(self) -> None:
         """Stop listening, and fire the callback of every active `watching` block."""
         self._closed = True
-        self._wake_writer.close()  # this ends the thread
+        self._wake_writer.close()  # the reader gets an EOF, which wakes the thread so that it sees `_closed`
         self._thread.join()
 
     def close_in_child(self) -> None:
@@ -114,7 +115,7 @@ class Listener:
             with contextlib.suppress(OSError):
                 self._wake_writer.send(b"!")
         try:
-            if self._closed:
+            if self._closed:  # the thread may have made its last round before we registered
                 gone()
             yield
         finally:
@@ -128,6 +129,8 @@ class Listener:
             for key, _ in ready:
                 self._run_callback(key.data)
             self._tick()
+
+        # Closed: call the `gone` of each `watching` block that is still active.
         with self._lock:
             watched = list(self._selector.get_map().values())
         for key in watched:

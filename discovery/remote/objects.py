@@ -110,7 +110,7 @@ class ObjectTable:
         self._host = host
         self._advertised_hosts = set[str]()
         self._lock = threading.RLock()
-        self._objects: dict[str, Any] = {}
+        self._objects: dict[str, Any] = {}  # ID -> target, with aliases, which the module's `_objects` omits
         self._lent: dict[str, float] = {}  # ID -> expiry time
         self._expired = OrderedDict[str, str]()  # ID -> class name, oldest first
         self._barred: dict[str, Exception] = {}  # ID -> exception that calls raise
@@ -188,8 +188,9 @@ class ObjectTable:
                 raise self._barred[object_id].with_traceback(None)
             if object_id in self._lent:
                 if self._lent[object_id] <= self._clock():
-                    self._expire(object_id)
-                self._touch(object_id, 0.0)
+                    self._expire(object_id)  # it is overdue, but `drop_expired` has not run since
+                else:
+                    self._touch(object_id, 0.0)
             if object_id not in self._objects:
                 raise _no_such_object(object_id)
             return self._objects[object_id]
@@ -274,6 +275,7 @@ class ObjectTable:
         self._remove(object_id)
 
     def _touch(self, object_id: str, keep: float) -> None:
+        """Keep a lent object for at least `keep` seconds, or the table's default if longer. Ignores other IDs."""
         if object_id in self._lent:
             until = self._clock() + max(keep, self._keep)
             self._lent[object_id] = max(self._lent[object_id], until)
@@ -330,7 +332,7 @@ def method(target: Any, name: str) -> Callable[..., Any]:
         return partial(getattr, target, name)
     hint = ", and no @readable attribute of that name"
     if not name.startswith("_"):
-        found = None
+        found = None  # the raw class attribute, which `getattr` would bind or, for a property, run
         for cls in target_class.__mro__:
             if name in cls.__dict__:
                 found = cls.__dict__[name]

@@ -79,8 +79,8 @@ class ConnectionPool:
         self._idle: dict[tuple[str, int], list[tuple[float, MessageSocket]]] = {}  # (last used, connection)
         self._size = 0  # the number of idle connections
         self._answered: dict[tuple[str, int], float] = {}  # when each server last answered; `tidy` forgets old times
-        self._redirects: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # see `follow`
-        self._closed = False  # whether `close` was called since the last call
+        self._redirects: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # the endpoints to dial
+        self._closed = False  # makes `release` close connections; `close` sets it, and the next `acquire` clears it
         call_after_fork(self._reset_after_fork)
 
     def acquire(self, address: Address, within: float | None) -> MessageSocket:
@@ -136,7 +136,7 @@ class ConnectionPool:
 
     def follow(self, server: tuple[str, int], places: Sequence[tuple[str, int]]) -> None:
         """See `Client.follow`. If the server has moved, its earlier endpoints are redirected too."""
-        if [*places] == [server]:
+        if [*places] == [server]:  # it is only where its name says
             self._redirects.pop(server, None)
             return
         sources = [server]
@@ -209,10 +209,12 @@ class ConnectionPool:
                 lost.append(exc)
                 continue
             if len(places) > 1:
-                self._redirects[server] = (place,)
+                self._redirects[server] = (place,)  # from now on, dial only the endpoint that works
             with self._lock:
                 self._answered[server] = self._clock()
             return connection
+
+        # No endpoint has responded.
         if "," in address.host:  # next time try all again
             self._redirects.pop(server, None)
         for place in {server, *places}:

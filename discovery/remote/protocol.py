@@ -158,14 +158,14 @@ class Protocol:
         self.state = ConversationState.OPENING
         self.limit = limit
         self.session: SessionKeys | None = None  # set after the handshake; its signatures do not count toward `limit`
-        self.partial = False  # whether a part of a message has arrived
+        self.partial = False  # whether a message has begun to arrive, but is incomplete
         self.wanted = _READ_AHEAD_BYTES  # how many bytes to read from the socket next
         peer_role = Role.SERVER if role == Role.CLIENT else Role.CLIENT
         self._role = role
         self._sendable = _TRANSITIONS_BY_ROLE[role]
         self._receivable = _TRANSITIONS_BY_ROLE[peer_role]
-        self._partial = bytearray()  # the bytes received so far
-        self._size = 0  # the size of the incomplete message, once its header is known
+        self._partial = bytearray()  # the bytes of that incomplete message
+        self._size: int | None = None  # its full size, or None until its header is complete
 
     def send(self, kind: Kind, body: bytes = b"") -> bytes:
         """Advance the state and return the encoded message, which the caller must then send.
@@ -187,7 +187,7 @@ class Protocol:
     def receive(self, data: bytes | bytearray) -> Message | None:
         """Feed received bytes. Return the message once it is complete, or else None.
 
-        The sides alternate, so at most one message can arrive. The header is validated before the body is buffered.
+        The sides alternate, so at most one message can arrive. The header is validated as soon as it is complete.
 
         Raises:
             BadMessage: the peer violated the protocol. The connection is no longer usable.
@@ -212,63 +212,62 @@ class Protocol:
             return self._receive(data, allowed)
         except BadMessage:
             self.state = ConversationState.BROKEN
-            self._partial = bytearray()
-            self.partial = False
-            self._size = 0
+            self._forget_partial()
             raise
 
     def _receive(self, data: bytes | bytearray, allowed: dict[Kind, ConversationState] | None) -> Message | None:
         if allowed is None:
             raise BadMessage(f"Received data out of turn, in state {self.state.name}: {bytes(data[:8])!r}")
-        is_first_piece = not self.partial
-        if is_first_piece:
-            frame = data  # not copied into the buffer unless it turns out to be incomplete
-        else:
-            self._partial += data
-            frame = self._partial
-        size = self._size
-        if not size:
+        self.partial = True
+        self._partial += data
+
+        # 1. Wait for the header, which gives the size.
+        if self._size is None:
             signature_bytes = SIGNATURE_BYTES if self.session else 0
-            size = _frame_size(frame, allowed, self.limit + signature_bytes)
-        if not size or len(frame) < size:
-            if is_first_piece:
-                self._partial += data
-            self.partial = True
-            self._size = size
-            self.wanted = min(size - len(frame), _MAX_READ_BYTES) if size else _READ_AHEAD_BYTES
+            self._size = _frame_size(self._partial, allowed, self.limit + signature_bytes)
+        if self._size is None:
             return None
-        if len(frame) > size:
-            raise BadMessage(f"Received {len(frame) - size} extra bytes after a message")
-        kind = _KINDS[frame[_KIND_OFFSET]]
-        if is_first_piece:
-            body = data[HEADER.size :]
-        else:
-            body = self._partial
-            self._partial = bytearray()
-            del body[: HEADER.size]
-            self.partial = False
-            self.wanted = _READ_AHEAD_BYTES
-            self._size = 0
+
+        # 2. Wait for the body.
+        missing_bytes = self._size - len(self._partial)
+        if missing_bytes > 0:
+            self.wanted = min(missing_bytes, _MAX_READ_BYTES)
+            return None
+        if missing_bytes < 0:
+            raise BadMessage(f"Received {-missing_bytes} extra bytes after a message")
+
+        # 3. Hand over the buffer as the body, which saves a copy.
+        kind = _KINDS[self._partial[_KIND_OFFSET]]
+        del self._partial[: HEADER.size]
+        body: bytes | bytearray = self._partial
+        self._forget_partial()
         if self.session is not None:
             body = self.session.verify(kind, body)
         self.state = allowed[kind]
         return Message(kind, body)
 
+    def _forget_partial(self) -> None:
+        """Get ready for the first piece of the next message."""
+        self.partial = False
+        self._partial = bytearray()
+        self._size = None
+        self.wanted = _READ_AHEAD_BYTES
 
-def _frame_size(frame: bytes | bytearray, allowed: dict[Kind, ConversationState], limit: int) -> int:
-    """Return the size of the message, including its header, or 0 if the header is incomplete. Raises `BadMessage`."""
+
+def _frame_size(frame: bytes | bytearray, allowed: dict[Kind, ConversationState], limit: int) -> int | None:
+    """Return the size of the message with its header, or None if the header is incomplete. Raises `BadMessage`."""
     magic = frame[: len(MAGIC)]
     if magic != MAGIC and not MAGIC.startswith(magic):
         raise BadMessage(f"Unrecognized protocol: the message starts with {bytes(frame[:8])!r}")
     if len(frame) < HEADER.size:
-        return 0
-    _, version, kind, size = HEADER.unpack_from(frame)
+        return None
+    _, version, kind, body_size = HEADER.unpack_from(frame)
     if version != VERSION:
         raise BadMessage(f"Unsupported protocol version {version}. Supported: {VERSION}")
     if kind not in allowed:
         name = Kind(kind).name if kind in Kind.__members__.values() else f"a message of kind {kind}"
         expected = " or ".join(allowed_kind.name for allowed_kind in allowed)
         raise BadMessage(f"Received {name}. Expected {expected}")
-    if size > limit:
-        raise BadMessage(f"A message of {size} bytes exceeds the limit of {limit}")
-    return HEADER.size + int(size)
+    if body_size > limit:
+        raise BadMessage(f"A message of {body_size} bytes exceeds the limit of {limit}")
+    return HEADER.size + int(body_size)

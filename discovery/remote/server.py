@@ -102,7 +102,7 @@ class Server:
             raise BadAddress(f"Invalid advertise={advertise!r}. Pass only a host, and set the port with port=")
         keep = total_seconds(keep, "keep", error=BadTime)
         silence = total_seconds(silence, "silence", error=BadTime)
-        self._ports = range(port, port + 1)
+        self._ports = range(port, port + 1)  # those that `_listen` may try
         if not (host or port or advertise):
             setting = read_variable("POLITICS_ADVERTISE")
             if setting:
@@ -111,10 +111,10 @@ class Server:
         if self._interfaces and len(self._interfaces) == 1 and is_ip_address(self._interfaces[0]):
             host = self._interfaces[0]
         self.host = host
-        self.port = port
+        self.port = port  # `start` replaces it with the bound port
         self.toward = toward
         specific_host = "" if host in WILDCARD_HOSTS else host
-        self._advertise = advertise or specific_host
+        self._advertise = advertise or specific_host  # if empty, `hosts` follows this host's addresses
         self._access = access or Access()
         # Without a certificate only `start` fails, so that a `Registry` that serves nothing can be a TLS client.
         self._tls = tls
@@ -285,6 +285,7 @@ class Server:
             connections = list(self._connections)
             listener = self._listener
         for connection in connections:
+            # The connection of the method that called `close` can still send, so that its client gets the result.
             how = socket.SHUT_RD if _is_own_caller(connection) else socket.SHUT_RDWR
             connection.abort(how)
         if listener is not None:

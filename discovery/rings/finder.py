@@ -66,6 +66,7 @@ class _Probes:
         self._port = port
         self._timeout = timeout
         self._probed: set[Address] = set()
+        # Each probe puts its ring or its error. `interrupt` puts None.
         self._responses: queue.SimpleQueue[RemoteSpace | Exception | None] = queue.SimpleQueue()
 
     def start(self, address: Address, announced: bool = False) -> None:

@@ -81,8 +81,9 @@ class Registration:
         self._retry = total_seconds(retry, "retry", error=BadTime)
         self._registered = threading.Event()
         self._stopped = Stop()
+        # The ring, our tuple in it, and the stream of its deletions. `_join` sets this, and `_step` clears it.
         self._membership: tuple[RemoteSpace, RemoteEntry, RemoteEvents] | None = None
-        self._registered_address: Address | None = None
+        self._registered_address: Address | None = None  # the service's address when it last joined
         self._thread = threading.Thread(target=self._run, name=f"registration {name}", daemon=True)
 
     def start(self) -> "Registration":
@@ -122,19 +123,23 @@ class Registration:
             retry_forever(self._stopped, longest=self._retry, failed=self._log_failure)(self._step)
 
     def _step(self) -> None:
-        """Join a ring and follow it for `retry` seconds, or, if already joined, follow it until it is lost."""
+        """Join a ring and follow it for `retry` seconds, or, if already joined, follow it until it is lost.
+
+        Each return starts a new `retry_forever`, and so resets the backoff. A new membership therefore returns only
+        once it has lasted `retry` seconds. If it is lost earlier, the backoff keeps growing.
+        """
         until = inf
         if self._membership is None:
             if self._stopped.is_set():
                 return
             self._join(self._finger.lookup_ring_any(timeout=2.0, stop=self._stopped))
-            until = uptime() + self._retry  # losing the ring sooner counts as a failure, so the backoff grows
+            until = uptime() + self._retry
         assert self._membership is not None
         is_still_member = False
         try:
             is_still_member = self._follow(*self._membership, until)
         finally:
-            if not is_still_member:
+            if not is_still_member:  # after an error, or after `close`
                 self._registered.clear()
                 _, _, events = self._membership
                 self._membership = None
@@ -146,7 +151,7 @@ class Registration:
             remaining = max(_MIN_WAIT_SECONDS, until - uptime())
             try:
                 event = events.get(min(self._period, remaining))
-            except RequestExpired:
+            except RequestExpired:  # no event came, so do the periodic checks
                 if self._address(ring) != self._registered_address:
                     self._finger.client.forget(ring.address)  # pooled connections use the old address
                     entry.cancel()
@@ -154,6 +159,7 @@ class Registration:
                 if uptime() >= until:
                     return True
                 continue
+            # The deleted tuple may be an older one with the same name and description, so ask about ours.
             if event.kind != "close" and not entry.alive:
                 raise RequestExpired(f"{ring!r} dropped the registration")
         if not self._stopped.is_set():

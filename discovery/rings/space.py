@@ -107,8 +107,8 @@ class RemoteSpace:
         """
         pattern = _remote_template(template)
         found: list[Any] = []
-        after = -1
-        size = FIRST_PAGE_TUPLES
+        after = -1  # the cursor of the first page
+        size = FIRST_PAGE_TUPLES  # shrinks when a page cannot be sent, and doubles after each one that could
         while limit is None or len(found) < limit:
             wanted = size if limit is None else min(size, limit - len(found))
             try:

@@ -55,8 +55,10 @@ class TupleSpace:
         self._lock = threading.Lock()
         self._notifier = _Notifier(self)  # entered before the lock, so that it exits after the lock is released
         self._wake = threading.Condition(self._lock)
-        self._sweeper: threading.Thread | None = None
-        self._sweeper_wakes = inf  # when the background thread runs next; -inf while it runs
+        self._sweeper: threading.Thread | None = None  # the background thread; it clears this when it exits
+        # When that thread runs next. Only an earlier deadline has to wake it, so this is -inf while it is awake, and
+        # inf while there is no thread or it has no deadline.
+        self._sweeper_wakes = inf
         self._sweeper_missing = False  # the thread is needed but could not be started
         self._renewals = ThreadPool(self._call_renewer)
 
@@ -371,11 +373,14 @@ class TupleSpace:
     def _run_sweeper(self) -> None:
         """Run the background thread until it has been idle for `_IDLE_TIMEOUT_SECONDS`."""
         while True:
+            # 1. Expire what is due, and hand the due renewals to the pool.
             with self._notifier, self._lock:
                 self._settle()
                 due, self._state.due_renewals = self._state.due_renewals, []
-            needs_renewer_thread = not self._renewals.add(due)
+            needs_renewer_thread = not self._renewals.add(due)  # `add` is False if the pool could start no thread
+
             with self._lock:
+                # 2. Sleep until the next deadline, or until `_wake_sweeper` reports an earlier one.
                 wakes = self._state.next_due
                 if wakes == -inf:  # another renewal is already due
                     continue
@@ -386,6 +391,8 @@ class TupleSpace:
                 was_woken = False
                 if not self._state.closed:
                     was_woken = self._wake.wait(pause)
+
+                # 3. Exit if the space is closed, or if that was an idle sleep that nothing interrupted.
                 has_work = wakes != inf or was_woken or needs_renewer_thread
                 if self._state.closed or not has_work:
                     self._sweeper = None
@@ -416,9 +423,10 @@ class _Notifier:
     def __exit__(self, *exc: object) -> None:
         space = self._space
         state = self._space._state
-        # A thread that holds the lock may be delivering our changes right now, so wait for it.
-        has_changes = state.answered or state.failed or state.events or state.due_renewals or space._lock.locked()
-        if not has_changes and state.deadlines.next >= space._sweeper_wakes:
+        # Most operations leave nothing to deliver and no earlier deadline, and need not take the lock again. But if it
+        # is held, another thread may have emptied these lists and still be delivering our changes, so wait for it.
+        may_have_work = state.answered or state.failed or state.events or state.due_renewals or space._lock.locked()
+        if not may_have_work and state.deadlines.next >= space._sweeper_wakes:
             return
         with space._lock:
             answered, state.answered = state.answered, []
@@ -427,7 +435,7 @@ class _Notifier:
                 space._deliver()
             if state.due_renewals or state.deadlines.next < space._sweeper_wakes:
                 space._wake_sweeper()
-        for request in answered:
+        for request in answered:  # without the lock, because this runs the users' callbacks
             request._notify_done()
         for stream, error in failed:
             log.warning("%r is closed: %s", stream, error)

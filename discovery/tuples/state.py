@@ -322,7 +322,7 @@ class SpaceState(Generic[W, L]):
             waiter.state = "held"
             waiter.entry = item
             item.holder = waiter
-            if item.expires != inf:  # otherwise it has no deadline
+            if item.expires != inf:  # a held tuple is not expired or renewed; `_put_back` restores its deadline
                 self.deadlines.drop(item)
         else:
             waiter.state = "done"
@@ -351,6 +351,7 @@ class SpaceState(Generic[W, L]):
         self._schedule(item)
 
     def _schedule(self, item: Item) -> None:
+        """Set a tuple's deadline. It has none while it is held, or while its renewer is being called."""
         if item.listed and item.holder is None and not item.renewing:
             self.deadlines.set(item, item.expires - item.renewal_lead)
 

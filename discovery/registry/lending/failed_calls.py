@@ -42,5 +42,5 @@ def is_failed_call(error: object, address: Address) -> bool:
 def as_loan_lost(error: Exception, message: str) -> LoanLost:
     """Return a `LoanLost` that also has the class and attributes of `error`, which passed `is_failed_call`."""
     lost = _LOAN_LOST_CLASSES[type(error)](message)
-    vars(lost).update(vars(error))
+    vars(lost).update(vars(error))  # such as `maybe_executed`, which a handler for the error's class may read
     return lost

@@ -102,13 +102,13 @@ class Borrower(Stream):
         self.label = label
         self.client = client
         self.arrived_at = uptime() - waited
-        self.deadline = uptime() + timeout
+        self.deadline = uptime() + timeout  # when it stops waiting in the queue
         self.answered = threading.Event()  # set when it stops waiting, because it has a device or has ended
         self.ended = threading.Event()
         self.error: DiscoveryError | None = None
         self.device: Device | None = None
         self.address: Address | None = None  # the loan's dedicated address
-        self.expires = 0.0
+        self.expires = 0.0  # the end of the reservation, and later of the loan; each renewal moves it
         self.since = 0.0  # wall-clock time of the reservation, for display
         self.confirmed = False
         self.records: set[str] = set()  # IDs in the device's journal
@@ -156,7 +156,7 @@ class LoanQueue:
         boot = boot_id()
         now = uptime()
         with self._lock:
-            if records:
+            if records:  # a stand-in borrower without a connection holds the device, and inherits the loan
                 latest = max(records.values(), key=lambda record: rules.held_until(record, boot, now))
                 holder = Borrower(self, (), latest.ttl, label=latest.holder)
                 holder.device = device
@@ -228,6 +228,7 @@ class LoanQueue:
         while True:
             with self._lock:
                 now = uptime()
+                # Hand out the free devices. Each goes to its oldest waiter, which may or may not be this one.
                 for device in sorted(devices, key=lambda device: device.lent_at):
                     self._reserve(device)
                 if borrower.ended.is_set():
@@ -249,6 +250,8 @@ class LoanQueue:
         assert device is not None
         journal = device.journal
         loan_id = journal.loan_id(str(borrower.address)) if journal else ""
+
+        # 1. Extend the loan in memory.
         with self._lock:
             self._check_running(borrower)
             is_new = not borrower.confirmed
@@ -257,13 +260,17 @@ class LoanQueue:
             borrower.confirmed = True
             borrower.expires = uptime() + borrower.ttl
             borrower.records = {loan_id} if journal else set()
+
+        # 2. Record it. The lock is not held, so the loan may end meanwhile.
         if journal is not None:
             record = rules.LoanRecord(borrower.ttl, borrower.expires, boot_id(), borrower.label, borrower.since)
             if is_new:
                 journal.create(loan_id, record)
             else:
                 journal.update(loan_id, record)
-            if borrower.ended.is_set() and borrower.error is None:  # it ended during the write
+            # If `end` ran during the write, we may have recreated the record that it deleted. `remove` also ends a
+            # loan, but sets an error and wants the record kept.
+            if borrower.ended.is_set() and borrower.error is None:
                 journal.delete(loan_id)
             self._check_running(borrower)  # a successor may have read the journal before the write
 
@@ -301,7 +308,7 @@ class LoanQueue:
                 self._server.take_back(borrower.address, device.address)
             device.holder = None
             self._reserve(device)
-            if device.holder is None:
+            if device.holder is None:  # no waiter wanted it; otherwise `_reserve` has announced the next loan
                 device.revision = device.announce(False)
         if device.journal is not None:
             for loan_id in borrower.records:

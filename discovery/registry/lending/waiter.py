@@ -74,11 +74,13 @@ class LoanRequest:
         self.offers = {offer.name: offer for offer in offers}
         self.queues = queues
         self.sent_at = uptime()
-        self.outcome: Reservation | Exception | None = None
+        self.outcome: Reservation | Exception | None = None  # None until the request's thread has finished
         self.accepted = False  # whether the owner has responded
         self._client = client
         self._terms = terms
         self._wakeup = wakeup
+        # `close` may race with `_open`. Each sets its own field below before it reads the other's, so one of them
+        # always ends the stream.
         self._stream: RemoteStream | None = None
         self._closed = False
 
@@ -157,7 +159,7 @@ class LoanWaiter:
         self._started_at = uptime()
         self._listening_since = listening_since
         self._requests: dict[str, LoanRequest] = {}  # the latest one, by owner ID
-        self._owner_responded = False
+        self._owner_responded = False  # whether any owner ever has; `wait` sets it, and it is never cleared
         self._unreachable: dict[str, ConnectionLost] = {}
         """The last connection error of each owner that has not responded since. It outlives the request."""
 
@@ -176,13 +178,21 @@ class LoanWaiter:
                     if self._wakeup.canceled or self._view.closed:
                         why = "was canceled" if self._wakeup.canceled else "ended because the registry was closed"
                         raise RequestCanceled(f"The wait for {self._terms.url} {why}")
+
+                    # 1. Take a device, if an owner has reserved one.
                     loan = self._collect()
                     if loan:
                         return loan
+
+                    # 2. Send the requests that are due.
                     owners = self._owners()
                     now = uptime()
+                    if any(request.accepted for request in self._requests.values()):
+                        self._owner_responded = True
                     deadline = self._deadline()
                     self._send(owners, now, deadline)
+
+                    # 3. Give up, or sleep until a request finishes or the offers change.
                     if now >= deadline and not self._is_trying(owners):
                         raise self._timeout_error(owners, where())
                     pause = STAGGER_SECONDS
@@ -194,13 +204,17 @@ class LoanWaiter:
                 request.close()
 
     def _timeout_error(self, owners: dict[str, list[Offer]], where: str) -> Exception:
+        """Return the error that best explains why the wait has failed."""
+        # 1. No owner has ever responded.
         if not self._owner_responded:
             for owner, request in self._requests.items():
                 if request.outcome is None or isinstance(request.outcome, ConnectionLost):
                     return self._unreachable_error(owner)
-        for owner, offers in owners.items():  # the view may lag behind the owner
+        # 2. An owner with a healthy device responded, but reserved none. The view may not show its loans yet.
+        for owner, offers in owners.items():
             if self._requests[owner].accepted and not all(offer.unhealthy for offer in offers):
                 return ServiceOnLoan(f"{self._terms.url} is on loan")
+        # 3. A device is free, but its owner is unreachable.
         for owner, offers in owners.items():
             has_free_device = any(not offer.on_loan and not offer.unhealthy for offer in offers)
             if has_free_device and owner in self._unreachable:
@@ -216,8 +230,6 @@ class LoanWaiter:
         return ConnectionLost(f"Cannot reach the owner of {self._terms.url} at {request.lender.place}")
 
     def _deadline(self) -> float:
-        if any(request.accepted for request in self._requests.values()):
-            self._owner_responded = True
         return rules.give_up_at(
             self._started_at, self._terms.timeout, self._listening_since, owner_responded=self._owner_responded
         )
@@ -259,13 +271,16 @@ class LoanWaiter:
             reservation.stream.drop()
             request.outcome = exc
             return None
-        self._requests = {}
+        self._requests = {}  # `wait` closes all requests as it returns, but this one's stream now carries the loan
         return reservation, requested_at
 
     def _send(self, owners: dict[str, list[Offer]], now: float, deadline: float) -> None:
         """Try the next owner with devices that were not requested yet. Once there is none, queue at all owners."""
+        # 1. Give a recent try the time to finish.
         if any(_is_try(request) and now < request.sent_at + STAGGER_SECONDS for request in self._requests.values()):
             return
+
+        # 2. Ask for the devices that were not requested yet, with one try at a time.
         has_time = now < deadline
         is_discovery_over = now >= self._started_at + rules.DISCOVERY_SECONDS
         queues = is_discovery_over and has_time  # an owner that appears this late gets no try first
@@ -274,6 +289,8 @@ class LoanWaiter:
                 self._request(owner, offers, queues=queues)
                 if not queues:
                     return
+
+        # 3. Queue at each owner whose last request has failed.
         for owner, offers in owners.items():
             request = self._requests[owner]
             may_retry = isinstance(request.outcome, Exception) and now >= request.sent_at + RETRY_SECONDS

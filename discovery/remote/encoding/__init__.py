@@ -295,7 +295,7 @@ def _unpack_object(body: list[Any], drops_unknown_fields: bool = False) -> Any:
     if cls is None:
         value = reconstruct(name, fields)
         return Unknown(name, fields, _state=state) if value is None else value
-    try:
+    try:  # normally the sender's fields fit our class
         instance = rebuild(cls, fields, state)
     except TypeError:  # comparing the fields only now costs nothing while both sides have the same class
         unknown = unknown_fields(cls, fields, state)
@@ -305,7 +305,8 @@ def _unpack_object(body: list[Any], drops_unknown_fields: bool = False) -> Any:
         if drops_unknown_fields and has_validators(cls):
             _warn_of_dropped_fields(cls, ignored_fields(instance, fields))
         return instance
-    # The sender's class has fields that ours lacks.
+
+    # The sender's class has fields that ours lacks. Refuse the value, or build it again without them.
     if not drops_unknown_fields:
         names = ", ".join(map(repr, unknown))
         raise BadMessage(f"The receiver's {name} has no field {names:.200}. Deploy the newer class there first")

@@ -82,7 +82,7 @@ def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[ty
     if not attributes and not models.has_validators(cls):
         return {}
     state: dict[str, Any] = {}
-    complete = True
+    complete = True  # until an attribute is left for the receiver's constructor to recreate
     constructed = functools.cache(lambda: _constructed_attributes(value))  # runs the constructor only if needed
 
     def is_recreated(name: str, attribute: Any) -> bool:
@@ -119,6 +119,7 @@ def _model_state(value: Any, *, complete: bool) -> dict[str, Any]:
 
 
 def _equal_after_conversion(constructed: Any, received: Any) -> bool:
+    """Return whether the constructor changed only a value's type. `is True`, because `==` of arrays is an array."""
     return type(constructed) is not type(received) and (constructed == received) is True
 
 
@@ -139,6 +140,8 @@ def rebuild(
     """
     if not has_fields(cls) and not is_named_tuple(cls):
         return construct(cls, fields)
+
+    # 1. Build an instance from copies of the fields.
     state = dict(state)
     fields_set = state.pop(FIELDS_SET, None)
     validated = state.pop(VALIDATED, False)
@@ -146,12 +149,16 @@ def rebuild(
         instance = models.without_validators(cls, fields, _isolated(fields))
     else:
         instance = construct(cls, _isolated(fields))
+
+    # 2. Undo what the constructor did to the fields.
     if is_named_tuple(cls):
         items = [fields.get(name, item) for name, item in instance._asdict().items()]
         instance = tuple.__new__(cls, items)  # bypasses a custom `__new__`, which would convert the items again
-    else:  # the fields are restored together with the state, below
+    else:  # step 3 restores them together with the state
         arguments = arguments_of(cls)
         state |= {arguments[key]: attribute for key, attribute in fields.items() if key in arguments}
+
+    # 3. Set each attribute that does not have the sender's value yet.
     constructed = attributes_of(instance)
     for name, attribute in state.items():
         if name in constructed and (constructed[name] is attribute or unchanged(constructed[name], attribute)):
