@@ -135,14 +135,14 @@ class ElectedConsumer(Daemon):
         self._politics_attempts = attempts
         self._politics_grace = grace
         self._politics_options = options
-        self._politics_ttl = self._make_life_cycle(None).policy.ttl
+        self._politics_ttl = self._make_life_cycle(None).policy.ttl  # never started; building it validates the options
         # RabbitMQ closes a connection after two or three missed heartbeats: when the lease expires or soon after.
         self._politics_heartbeat = max(1, round(self._politics_ttl / 2))
         self._politics_clock = SystemClock()
         self._politics_broker = self._politics_connect(broker, confirm_publish=True)
         self._politics_publisher = self._politics_connect(broker)
         self._politics_log_throttle = LogThrottle(log, self._politics_clock)
-        find_store(options.get("store"), options.get("servers"))
+        find_store(options.get("store"), options.get("servers"))  # only to reject a bad store now
         settings = {"group": self.group, "prefetch": prefetch, "attempts": attempts, "grace": grace}
         warn_of_class_settings(
             self, {"store": None, "servers": None, "lease_ttl": self._politics_ttl, **settings, **options}
@@ -205,8 +205,9 @@ class ElectedConsumer(Daemon):
     def _politics_lead(self, term: LeaseTerm, streak: FailureStreak) -> None:
         """Consume until `term.lost` is set, reconnecting as needed."""
         errors = (*self._politics_broker.connection_errors, *self._politics_broker.channel_errors)
+        # An outage counts from here, and later from the last successful poll or the end of the last handler.
         self._politics_last_contact = self._politics_clock.now()
-        self._politics_wake = threading.Event()
+        self._politics_wake = threading.Event()  # ends every backoff when the term is lost
         term.lost.subscribe(self._politics_wake.set)
         max_outage = max(MAX_OUTAGE_SECONDS, 3 * self._politics_ttl)
         dead_letter = functools.partial(self._politics_dead_letter, term)
@@ -308,6 +309,7 @@ class ElectedConsumer(Daemon):
                 finished = retrier.handle(message)
         finally:
             self._politics_last_contact = self._politics_clock.now()
+        # If RabbitMQ has closed the channel, this raises, and the retrier keeps its progress for the redelivery.
         drain_pending(message.channel.connection)
         if finished:
             message.ack()
@@ -353,7 +355,7 @@ class ElectedConsumer(Daemon):
         During a memory or disk alarm RabbitMQ stops reading from publishing connections, even heartbeats and acks.
         """
         term.check()
-        confirmations = list[bool]()
+        confirmations = list[bool]()  # RabbitMQ's answers, of which the first one counts
         connection = self._politics_publisher.transport.establish_connection()
         try:
             channel = connection.channel()

@@ -15,8 +15,8 @@ class ConsumerHealth:
     def __init__(self, streak: FailureStreak, clock: Clock) -> None:
         self._streak = streak
         self._clock = clock
-        self._blocked_since = math.inf
-        self._has_given_up = False
+        self._blocked_since = math.inf  # since when errors have held up all messages; infinite while none does
+        self._has_given_up = False  # whether the last recorded failure was permanent, so that `idle` must not clear it
 
     def blocked(self, error: str) -> None:
         """Note an error that is retried while all messages wait: no broker, or a message whose handler raises."""
@@ -29,7 +29,7 @@ class ConsumerHealth:
     def gave_up(self, error: str) -> None:
         """Note that a message has failed permanently. That is reported until another succeeds, or for a minute."""
         self._streak.fail(error)
-        self._streak.start()
+        self._streak.start()  # the failure expires if no other follows
         self._blocked_since = math.inf
         self._has_given_up = True
 

@@ -31,8 +31,10 @@ class MessageProgress:
     """The progress of an unacknowledged message."""
 
     content: object
+    """Identifies the message when it is redelivered."""
     failures: int = 0
     finished: bool = False
+    """Whether it was handled or dead-lettered, so that only our acknowledgement is missing."""
 
 
 class MessageRetrier:
@@ -96,6 +98,7 @@ class MessageRetrier:
         term = self._term
 
         def is_settled() -> bool:
+            """Return whether the message is out of our hands: the term is over, or the handler has settled it."""
             return term.lost.is_set() or message.acknowledged
 
         def should_stop(_state: RetryCallState) -> bool:
@@ -132,7 +135,7 @@ class MessageRetrier:
                 if message.acknowledged:
                     self._health.gave_up(summarize(exc))
                 return
-            self._dead_letter(message, exc)
+            self._dead_letter(message, exc)  # `should_stop` ended the retries because the attempts are used up
             self._health.gave_up(f"a message was dead-lettered: {summarize(exc)}")
         if not term.valid:
             log.error("%s: the lease expired before a message was done: it may be handled twice", self._group)

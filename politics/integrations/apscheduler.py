@@ -80,10 +80,10 @@ class FirstElection:
     def __init__(self, started_at: datetime, lease_ttl: float) -> None:
         self._max_delay = FIRST_ELECTION_LEASES * lease_ttl
         self._started_at = started_at
-        self._won_at: datetime | None = None
+        self._won_at: datetime | None = None  # the start of the first term
         self._is_first_read = True
-        self._first_key: object = None
-        self._is_failover = False
+        self._first_key: object = None  # identifies the record's version at the first read; None if there was none
+        self._is_failover = False  # whether a leader has written the record between that read and the first term
 
     def see(self, record: Record | None) -> None:
         """Note a read of the lease record. The first one may find a dead leader, so only a change counts."""
@@ -128,14 +128,14 @@ class LeaderJobs:
         self._leader_loop = self._make_leader_loop()
         self._clock = SystemClock()
         self._log_throttle = LogThrottle(log, self._clock)
-        self._submitted_ms = 0
+        self._submitted_ms = 0  # the latest run time submitted here or, according to the record, by another leader
         self._query_started_at = math.inf  # start of the job store query in progress, if any
         self._term: LeaseTerm | None = None
         """The term in which jobs may be submitted, if any."""
         self._abandoned: LeaseTerm | None = None
         """The last term that was handed over while the scheduler was blocked in a job store."""
         self._first_election = FirstElection(datetime.now(UTC), self._leader_loop.policy.ttl)
-        self._another_leads = False
+        self._another_leads = False  # as of the last read of the record
         self._local_jobs: dict[str, str] = {}
         """The names, by id, of the in-memory jobs that were added at run time and not yet warned about."""
         # APScheduler has no hook that runs before it submits or stores a job, so wrap the two private methods that do.
@@ -308,13 +308,18 @@ class LeaderJobs:
         self._another_leads = False
         unsubscribe = term.lost.subscribe(self._wakeup.set)
         try:
+            # 1. Skip what earlier leaders have submitted.
             if not self._wait_for_scheduler():  # still blocked since an earlier term
                 return
             self._skip_submitted_runs()
             self._first_election.win(datetime.now(UTC))
+
+            # 2. Let the scheduler submit jobs, which it does only while `_term` is set.
             self._term = term
             self._scheduler.wakeup()
             self._record_submissions(term)
+
+            # 3. Stop it, and wait for its jobs. If it is blocked, `_abandoned` keeps it from submitting later.
             self._term = None
             if not self._wait_for_scheduler():
                 self._abandoned = term

@@ -46,7 +46,7 @@ class BeatAgenda:
         """Drop cached due times, because another beat has been sending or the entries have changed."""
         self._entries: dict[str, Any] = {}  # by digest, in the order in which they are sent
         self._check_at: dict[str, int] = {}  # per entry, the earliest instant after the position that may be due
-        self._queue: list[str] | None = None  # the unsent entries of the current batch
+        self._queue: list[str] | None = None  # the unsent entries of the current batch; None until they are computed
         self._overdue: set[str] = set()  # the unsent entries that were already due when they were read
 
     def learn(self, found: Position | None) -> None:
@@ -65,9 +65,13 @@ class BeatAgenda:
         """
         position = self.position or Position.first(now)
         self.position = position
+
+        # 1. After `start_over`, work out what is left of the current batch.
         if self._queue is None:
             self._read_entries()
             self._queue = self._unsent_in_batch(position)
+
+        # 2. While the batch is empty, begin the next one, or return if that is not due yet.
         while not self._queue:
             due = self._next_due(position, now)
             if due is None or due > now:
@@ -80,6 +84,8 @@ class BeatAgenda:
             self._queue = self._unsent_in_batch(position)
             if self._queue and position.at > due:
                 self._warn_of_merged_ticks(position)
+
+        # 3. The entry stays in the queue until `sent` is called, so a failed send is repeated.
         return self._entries[self._queue[0]]
 
     def _warn_of_merged_ticks(self, position: Position) -> None:
@@ -112,6 +118,7 @@ class BeatAgenda:
         self._entries[digest_of(entry.name)] = entry
 
     def _read_entries(self) -> None:
+        """Load the scheduler's entries. If they have changed, `start_over` drops the batch and all due times."""
         known = {entry.name: entry for entry in self._entries.values()}
         entries = self._scheduler.schedule
         if not self._scheduler.schedules_equal(known, entries):
@@ -162,6 +169,7 @@ class BeatAgenda:
         return bool(due), position.at + wait
 
     def _call_is_due(self, entry: Any, position: Position, sent: int) -> Any:
+        """Ask Celery as if the entry had been sent up to `sent` and the time were `position.at`. Sets `last_run_at`."""
         zone = self._scheduler.app.timezone
         if is_row(entry):
             entry.last_run_at = self._last_run_of_row(entry, position, sent)

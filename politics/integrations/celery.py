@@ -166,14 +166,14 @@ class LeaderScheduler(Scheduler):
         self._register = find_store(conf.get("politics_store")).shard(group)
         self._candidate = Candidate(self._register, group, self._policy)
         self._agenda = BeatAgenda(self._inner, last_run, self._catch_up)
-        self._term: LeaseTerm | None = None
+        self._term: LeaseTerm | None = None  # None on a standby; a lost term stays until `_lead` notices
         self._hints: Hints | None = None
         self._clock = SystemClock()
         self._log_throttle = LogThrottle(log, self._clock)
         self._rejected_since: dict[str, float] = {}  # per entry, when the broker started rejecting its tasks
         self._ticking = False  # whether `tick` is running
         self._unwritten = False  # whether the last send is not yet in the record
-        self._last_tick_at = 0.0  # when `tick` was last called
+        self._last_tick_at = 0.0  # when `tick` was last called; `_watch` reads it to detect a hang
 
     @property
     def schedule(self) -> Any:
@@ -267,7 +267,7 @@ class LeaderScheduler(Scheduler):
     def _metadata(self, _now: float) -> Mapping[str, Any]:
         """Return the metadata for every write of the record, including renewals. Thread-safe."""
         position = self._agenda.position or Position.first(_wall_microseconds())
-        self._agenda.position = position
+        self._agenda.position = position  # if no position was known, the schedule starts with this first write
         return position.note()
 
     def _warn_if_clock_lags(self) -> None:
@@ -394,7 +394,7 @@ class LeaderScheduler(Scheduler):
         if not isinstance(exc, (OperationalError, *connection.connection_errors, *connection.channel_errors)):
             return
         with connection.clone() as another:
-            another.ensure_connection(max_retries=1, interval_start=0)
+            another.ensure_connection(max_retries=1, interval_start=0)  # raises if the broker is unreachable
         now = self._clock.now()
         rejected_since = self._rejected_since.setdefault(name, now)
         if now < rejected_since + self._policy.ttl:
@@ -478,7 +478,7 @@ def _deferring_signals() -> Iterator[None]:
 
     def defer(number: int, _frame: FrameType | None) -> None:
         received.append(number)
-        restore()
+        restore()  # so that a second signal takes effect at once
 
     def restore() -> None:
         for number, handler in handlers.items():

@@ -105,7 +105,7 @@ class RemoteLogHandler(logging.Handler):
         try:
             attributes = _serialize(record)
             sender = self._sender.peek()
-            if not sender:
+            if not sender:  # the first record in a forked child
                 sender = self._sender.get()
                 Finalize(None, self.close, exitpriority=0)  # the children of `multiprocessing` do not run `atexit`
             sender.put(attributes)
@@ -127,12 +127,12 @@ class _Sender:
     def __init__(self, service: str, capacity: int, network: LogNetwork) -> None:
         self._service = service
         self._registry = Registry(**network)
-        self._ready = threading.Event()
-        self._stop = threading.Event()
-        self._closing = False
+        self._ready = threading.Event()  # set once the thread has tried to start the registry
+        self._stop = threading.Event()  # once set, batches are dropped instead of sent
+        self._closing = False  # once set, a failed send sets `_stop` instead of being tried again
         self._log_throttle = LogThrottle(log, SystemClock())
         self._dropped = 0
-        self._queue = Queue[Record | None](capacity)
+        self._queue = Queue[Record | None](capacity)  # None ends the thread
         self._thread = threading.Thread(target=self._run, name="politics-log", daemon=True)
         self._thread.start()
         self._ready.wait(FIND_TIMEOUT_SECONDS)  # the registry cannot start its threads once the interpreter is exiting
@@ -190,7 +190,7 @@ def _serialize(record: logging.LogRecord) -> Record:
     """Return a record's attributes as serializable values."""
     text = {"msg": MESSAGE_FORMATTER.format(record), "host": socket.gethostname()}
     rest = dict.fromkeys(("args", "exc_info", "exc_text", "stack_info"))  # already rendered into `msg`
-    attributes = vars(record) | rest | text
+    attributes = vars(record) | rest | text  # `makeLogRecord` rebuilds a record from its `__dict__`, with any `extra`
     return {name: _serialize_value(value) for name, value in attributes.items()}
 
 

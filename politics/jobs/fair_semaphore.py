@@ -30,6 +30,7 @@ class FairSemaphore:
             if not self._withdraw(turn):
                 self.release()
             raise
+        # `release` may grant the permit just after a timeout, so the queue decides, not the result of `wait`.
         return not self._withdraw(turn)
 
     def _withdraw(self, turn: threading.Event) -> bool:

@@ -74,10 +74,11 @@ class Job:
         self._result: str | None = None
         self._result_error: str | None = None
         self._settled = False
+        """Whether the job was completed, failed, released or deferred here, so that its lease is no longer renewed."""
         self._on: UserConnection | None = None
         """The user's connection, if `complete` has joined its transaction."""
         self._forked = fork_detector()
-        self._outer_job: Job | None = None
+        self._outer_job: Job | None = None  # the job of an enclosing `with` block, which `__exit__` restores
         renewer.add(lease)
 
     def __repr__(self) -> str:
@@ -211,6 +212,8 @@ class Job:
         handled = isinstance(error, Exception)
         if self._forked():  # a child must not settle its parent's job
             return False
+
+        # 1. The block has settled the job itself. An error changes that only if `complete` joined a transaction.
         if self._settled and error is None:
             return False
         if self._settled and self._on is None:
@@ -220,6 +223,8 @@ class Job:
             return handled
         if self._on is not None and is_open(self._on):
             return False  # let the error roll back the transaction that completed the job
+
+        # 2. Record the block's outcome. If the job was completed in a transaction, the error may have rolled that back.
         try:
             if error is None:
                 self._record_outcome(self.complete)
@@ -252,7 +257,7 @@ class Job:
     def _record_outcome(self, record: Callable[[], None]) -> None:
         """Call `record` to record the job's outcome, retrying through an outage for as long as the lease is valid."""
         try:
-            record()
+            record()  # the usual case, which needs no retry machinery
         except StoreUnavailable as error:
             if error.permanent:
                 raise

@@ -21,7 +21,7 @@ class JobLease:
     Args:
         job: the claimed job.
         until: the expiry on this process's clock. It counts from before the request was sent, so it is never later
-            than the expiry in the database.
+            than the expiry in the database. The renewer sets it to 0.0 when it finds the lease lost.
     """
 
     def __init__(self, job: Claimed, until: float) -> None:
@@ -88,7 +88,7 @@ class JobLeaseRenewer:
         while not self._stop.wait(pause):
             pause = self._lease / 3
             with self._lock:
-                leases = [lease for lease in self._held.values() if lease.until]
+                leases = [lease for lease in self._held.values() if lease.until]  # without the lost ones
             if not leases:
                 continue
             try:

@@ -104,11 +104,12 @@ class MySQLServer(DatabaseServer):
 
     def __init__(self, parts: SplitResult) -> None:
         options = {"timeout": f"{LOCK_TIMEOUT_SECONDS:g}", **dict(parse_qsl(parts.query))}
+        # `access` and the base class each remove the options that they know, so any that are left are unknown.
         self._settings, self._path, self._tls = access(parts, options)
         super().__init__("mysql+pymysql", self._settings.timeout, options)
         if options:
             raise ValueError(f"unknown option {', '.join(options)}")
-        self._sockets = weakref.WeakKeyDictionary[Any, int]()
+        self._sockets = weakref.WeakKeyDictionary[Any, int]()  # each driver connection's file descriptor
 
     def _connect(self, seconds: float) -> Any:
         if self._logins:

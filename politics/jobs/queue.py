@@ -48,6 +48,7 @@ class _ProcessState:
         self.notifier = ChangeNotifier(database)
         self.renewer = JobLeaseRenewer(self.table, lease)
         self.settle_at = 0.0
+        """When `Queue._settle_if_due` next looks for due transitions, or 0.0 if it never has."""
 
 
 class Queue:
@@ -234,9 +235,10 @@ class Queue:
         end = self._now() + timeout
         notifier = self._process.get().notifier
         changes_seen = None  # set late, because `notifier.count` starts a listener, which most calls do not need
-        failures = 0
+        failures = 0  # polls in a row that the database has failed
         contended = 0  # polls in a row that saw a waiting job but did not get it
         while not notifier.closed:
+            # 1. Poll. Without a job, `seconds` is how long to wait before the next poll.
             try:
                 with table.connect_deadline(end - self._now()):
                     if job := self._take(table, before):
@@ -255,13 +257,17 @@ class Queue:
                 if failures == 1:
                     log.warning("%s: waiting for the database: %s", self.name, error)
                 seconds = backoff(failures, random.random(), first=0.1, longest=5.0)
+
+            # 2. Give up at the timeout.
             if contended == 1:  # try once more at once, even after the timeout
                 continue
             if self._now() >= end:
                 return None
+
+            # 3. Wait for a change. After the first poll, only take a count and poll again, so that no job is missed.
             if changes_seen is not None:
                 notifier.wait(changes_seen, min(seconds, end - self._now()))
-            changes_seen = notifier.count()  # poll once more before waiting, in case a job arrived just before this
+            changes_seen = notifier.count()
         return None
 
     def rest(self) -> float:
@@ -288,7 +294,7 @@ class Queue:
                 notify_dead(self.on_dead, self.name, job, JobLost(f"job {job.id} of {self.name!r}: {error}"))
 
     def _settle_if_due(self, table: JobTable) -> float:
-        """Apply due transitions at most once a second. Return the current time."""
+        """Apply due transitions at most once a second. Return the current time, from which a new lease counts."""
         local = self._process.get()
         started_at = self._now()
         if started_at < local.settle_at:
@@ -368,7 +374,7 @@ class Queue:
         The leases of jobs that are still running are no longer renewed.
         """
         if local := self._process.peek():
-            self._init_process_state()
+            self._init_process_state()  # later calls get a new notifier and renewer
             local.notifier.close()
             local.renewer.close()
         self._database.close()

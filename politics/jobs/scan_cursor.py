@@ -39,9 +39,9 @@ class ScanCursor:
     def __init__(self) -> None:
         self._marks = dict[int, int]()
         """Replaced, never changed in place, because other threads read it without a lock."""
-        self._last_full_scan_at = 0.0
-        self._next_full_scan_at = 0.0
-        self._fastest_seconds = 0.0
+        self._last_full_scan_at = 0.0  # a scan from the marks that started before this must not move them
+        self._next_full_scan_at = 0.0  # the marks are used until then; 0.0 while full scans are fast
+        self._fastest_seconds = 0.0  # the duration of the fastest scan; 0.0 before the first
 
     def get(self, now: float) -> list[tuple[int, int]]:
         """Return (priority, mark) pairs, highest priority first, or an empty list if a full scan is due."""

@@ -63,6 +63,7 @@ class DatabaseServer(abc.ABC):
     """
 
     identity = ""
+    """Tells `Database` when to check its tables again. Unlike `SQLiteFile.identity`, it never changes."""
     selects_schema = False
     """Whether the URL selects a schema, which the user's own connections may not share."""
 
@@ -82,7 +83,7 @@ class DatabaseServer(abc.ABC):
         )
         dbapi: Any = self._engine.dialect.loaded_dbapi
         self.errors: type[Exception] = dbapi.Error
-        self._deadline = threading.local()
+        self._deadline = threading.local()  # has the attribute `until` inside `connect_deadline`
 
     @property
     def dialect(self) -> Dialect:

@@ -58,7 +58,7 @@ class SQLiteFile:
         self.errors = sqlite3.Error
         self._holder = ProcessLocal(ConnectionHolder[Connection])
         close_before_fork(self._holder)
-        self._file: tuple[int, int] | None = None
+        self._file: tuple[int, int] | None = None  # the `file_id` of the file that was last opened
         self.identity: object = None
         """Replaced each time the file is opened, because the path may now refer to a different file."""
 

@@ -133,8 +133,8 @@ class JobTable:
     def __init__(self, database: Database, queue: str) -> None:
         self._database = database
         self.queue = queue
-        self._idle = True
-        self._skipped_prefixes = dict[str, float]()
+        self._idle = True  # whether the last claim found nothing, so that the next one is likely to as well
+        self._skipped_prefixes = dict[str, float]()  # until when each is skipped; replaced, never changed in place
         self._skip_lock = threading.Lock()
         self._now = SystemClock().now
         self._cursor = ScanCursor()
@@ -161,7 +161,10 @@ class JobTable:
         self._by_id_locking = Prepared(by_id.with_for_update())
 
     def _prepare_claiming(self) -> Select[tuple[int]]:
-        """Build the statements that claim and renew jobs. Return the query for the first waiting job."""
+        """Build the statements that claim and renew jobs. Return the query for the first waiting job.
+
+        `_update_skipped` calls this again whenever the skipped prefixes change.
+        """
         now = self._database.now
         steady = self._database.steady
         paused = exists().where(queues.c.name == self.queue, queues.c.paused)

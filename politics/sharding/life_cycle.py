@@ -91,7 +91,7 @@ class ShardWatch(LeaseWatch):
         self.takeover = False
         """Whether the previous owner may have been interrupted mid-job."""
         self.asked = False
-        """Whether the shard is being handed over on request."""
+        """Whether the shard is being handed over on request. The release records it, for `may_take` to honour."""
         self.retry_at = 0.0
         """The clock time of the next attempt to take the shard."""
         self.hook_failures = 0
@@ -128,6 +128,7 @@ class ShardWatch(LeaseWatch):
         """Return the metadata to take the lease with, or None to leave it.
 
         An unconfirmed takeover by this member is always completed, because the others already see it as the owner.
+        Only a new attempt updates `takeover`, `asked` and `streak`.
         """
         if not is_own_takeover(view, self.candidate.id):
             if not wanted:
@@ -273,20 +274,20 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
                 weights.setdefault(owner.member, owner.weight)
                 if owner.shards not in (0, self._owner.shards):
                     other_count = owner.shards
-            if owner and (watch.lead or not watch.is_requested):
-                owners.append(owner.member)
-            elif not owner and watch.may_take(now, me, idle):
+                is_requested_from_another = not watch.lead and watch.is_requested
+                owners.append(RESERVED if is_requested_from_another else owner.member)
+            elif watch.may_take(now, me, idle):
                 owners.append(None)
             else:
                 owners.append(RESERVED)
-        if not other_count:
-            return next_move(owners, weights, me, self._rng()) or self._next_unclaimed(store, owners, now)
-        if self._mismatch_log.due(str(other_count)):
-            log.error(
-                "%s: another member has shards=%d but this one has %d; waiting until the others stop, to avoid "
-                "duplicate work", self.group, other_count, self._owner.shards,
-            )  # fmt: skip
-        return None
+        if other_count:
+            if self._mismatch_log.due(str(other_count)):
+                log.error(
+                    "%s: another member has shards=%d but this one has %d; waiting until the others stop, to avoid "
+                    "duplicate work", self.group, other_count, self._owner.shards,
+                )  # fmt: skip
+            return None
+        return next_move(owners, weights, me, self._rng()) or self._next_unclaimed(store, owners, now)
 
     def _next_unclaimed(self, store: PolledStore[ShardWatch], owners: list[str | None], now: float) -> TakeShard | None:
         """Take a shard that has been free for too long. The resulting surplus is handed over later."""
@@ -300,18 +301,20 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
         """Read a shard's lease, and take it if it is free and wanted."""
         now = self._clock.now()
         lead = self._attempt(watch, functools.partial(watch.plan, wanted=wanted, now=now, owner=self._owner))
-        if not lead and now >= watch.pause_until and watch.owner(now):
-            watch.offered = False  # another member has kept the shard
         if lead:
             self._take(watch, lead)
-        elif wanted and not watch.owner(now):  # another member is taking it, or it is not provably free yet
+            return
+        has_owner = watch.owner(now) is not None
+        if has_owner and now >= watch.pause_until:
+            watch.offered = False  # another member has kept the shard
+        if wanted and not has_owner:  # another member is taking it, or it is not provably free yet
             watch.retry_at = max(now + self._poll_interval, watch.candidate.view.free_at(self._policy))
         else:  # the record has changed, so the wait is over
             watch.retry_at = 0.0
 
     def _request_shard(self, store: PolledStore[ShardWatch], watch: ShardWatch) -> None:
         """Request a shard from its owner, unless the previous request is still pending."""
-        last_requested, fence = self._requested.get(store, (watch, 0))
+        last_requested, fence = self._requested.get(store, (watch, 0))  # no owner has the fencing token 0
         record = last_requested.candidate.view.record
         is_pending = last_requested.owner(self._clock.now()) and record and record.fence == fence
         if is_pending:

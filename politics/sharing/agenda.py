@@ -140,8 +140,9 @@ class ItemAgenda:
         self._address = address
         self._remembers = remembers
         self._on_leader = on_leader
+        # `learn` fills in these five from the record. `_close_round` updates `_open_round` and `_must_wait` too.
         self._known: tuple[int, Progress] | None = None  # the round number and progress that were last read
-        self._record_is_current = False
+        self._record_is_current = False  # whether the last read is sure to show the latest assignments
         self._open_round: int | None = None  # the round that the last leader was running
         self._must_wait = False  # whether a round before that has ended unfinished
         self._has_failed = False  # whether an item of the `_known` round has failed permanently
@@ -162,7 +163,7 @@ class ItemAgenda:
             self._open_round = _round_number(record) if PROGRESS_KEY in record.note else None
             self._must_wait = WAIT_KEY in record.note
         items = record.note.get(ITEM_COUNT_KEY)
-        if items not in (None, self._size):
+        if items not in (None, self._size):  # its item numbers meant different work
             self._known = None
         else:
             progress = decode_progress(record.note.get(PROGRESS_KEY))
@@ -238,12 +239,14 @@ class ItemAgenda:
             skipped_note = _with_wait(inner.note) if must_wait else inner.note
             return replace(inner, state=inner, note=skipped_note)
         known = self._known_progress(inner.number)
-        start = known or Progress()
-        if inner.takeover and known is None:
+        if inner.takeover and known is None:  # the round was started, but its progress is unknown
             lost = True
         if lost:  # every item that is not known to be done is in doubt
-            start = replace(start, assigned=max(self._size, start.assigned), free=())
-        elif not inner.takeover:
+            last_seen = known or Progress()
+            start = replace(last_seen, assigned=max(self._size, last_seen.assigned), free=())
+        elif inner.takeover and known is not None:
+            start = known
+        else:
             start = Progress()
         has_failed = self._has_failed and inner.takeover and known is not None
         note = ItemMetadata(

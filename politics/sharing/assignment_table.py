@@ -143,11 +143,12 @@ class AssignmentTable:
         self.fence = fence
         self._timeout = timeout
         self._reassign = reassign
+        # These three are as in `Progress`. An assigned, unfinished item is in a session, in `_free` or in `_in_doubt`.
         self._mark = progress.mark
         self._done = progress.done
         self._assigned = progress.assigned
         self._free: dict[int, Availability] = {}
-        self._failures: dict[int, int] = {}
+        self._failures: dict[int, int] = {}  # how often each item has failed, for its backoff
         self._crash_counts = Counter[int]()
         self._max_crashes = max_crashes
         self._in_doubt = dict.fromkeys(set(progress.unfinished()) - set(progress.free), False)
@@ -251,6 +252,7 @@ class AssignmentTable:
         Completed work counts even after its session has ended, unless another consumer now holds the item. For an item
         in doubt it counts only when the doubt ends, because another consumer may still claim the item.
         """
+        # 1. If the consumer holds the item, take it out of the session, and free it unless it is done.
         session = self.sessions.get(consumer)
         held = session is not None and session.fences.get(number) == fence
         if session and held:
@@ -264,6 +266,8 @@ class AssignmentTable:
                 self.returns.append(ReturnedItem(number, "", reassign=True))
             elif outcome is ItemOutcome.INTERRUPTED:
                 self._return_item(number, f"its work was interrupted on {session.worker}", Availability(now))
+
+        # 2. Count completed work, whether or not the consumer held the item.
         if outcome is not ItemOutcome.DONE:
             return
         counts_now = held or number in self._free
@@ -273,7 +277,7 @@ class AssignmentTable:
         if counts_now:
             self._finish(number)
         elif counts_later:
-            self._in_doubt[number] = True
+            self._in_doubt[number] = True  # `_end_doubt` finishes it, unless a consumer claims it first
 
     def fail(self, number: int, reason: str, now: float, consumer: str = "") -> None:
         """Reassign an item after an exponential backoff, which is twice as long for the consumer that it failed on.

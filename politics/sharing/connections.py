@@ -100,7 +100,7 @@ class RemoteConnection:
         self._consumer = ""
         self._session_number = 0
         self._stream: RemoteStream | None = None
-        self._call: Call | None = None
+        self._call: Call | None = None  # the last blocking `exchange`, for `cancel` to interrupt
         self._cancelled = False
 
     def join(
@@ -135,6 +135,7 @@ class RemoteConnection:
             within = None if wanted else min(self._timeout, FINAL_REPORT_SECONDS)
             call = Call(self._client, self._address, "exchange", arguments, within=within)
             if wanted:  # other calls do not block, and must not replace another thread's blocking `_call`
+                # `cancel` sets the flag and then reads `_call`. Here the order is reversed, so no cancel is lost.
                 self._call = call
                 if self._cancelled:
                     call.cancel()

@@ -147,8 +147,8 @@ class Consumer:
         self._lock = threading.Lock()  # never held while blocking
         self._wakeup = threading.Event()  # wakes `keep_session`
         self._ready = threading.Event()  # wakes `take`
-        self._info = CoordinatorInfo("", 0, -1)
-        self._connection: Connection | None = None
+        self._info = CoordinatorInfo("", 0, -1)  # the coordinator to follow; without an address, there is none to join
+        self._connection: Connection | None = None  # set by `_join`; None makes `keep_session` join again
         self._previous: Connection | None = None  # kept open until replaced, because closing it ends the session
         self._items: dict[int, ItemTerm] = {}  # held, or finished but not yet reported
         self._queued: deque[ItemTerm] = deque()  # held but not started
@@ -156,14 +156,14 @@ class Consumer:
         self._once = once
         self._batch_started_at = clock.now()
         self._batch_size = 0  # size of the last batch
-        self._round = -1
+        self._round = -1  # the round of the last session, or -1 before the first
         self._session_number = 0
         self._failures = 0
         self._failing_since = math.inf  # since when requests have had no response
-        self._retry_at = 0.0
+        self._retry_at = 0.0  # the earliest time for the next `_join`
         self._outage_log = LogThrottle(log, clock)
-        self._stop_reason = ""
-        self._closed = False
+        self._stop_reason = ""  # once set, `take` only reports finished items
+        self._closed = False  # once set, `take` does not report them either
 
     def follow(self, info: CoordinatorInfo) -> None:
         """Follow the coordinator in a lease record.
@@ -201,18 +201,25 @@ class Consumer:
         """Report finished items and wait for the next one. Return None once this consumer has to stop."""
         report_deadline = math.inf
         while True:
+            # 1. Return an item that is already here. Clearing `_ready` first means that no wake-up is missed.
             if not self._queued:
                 self._ready.clear()
             item, connection, finished = self._next_local_item()
             if item:
                 return item
+
+            # 2. When stopping, go on only to report finished items, and only for a short time.
             if self._stop_reason:
                 report_deadline = min(report_deadline, self._clock.now() + FINAL_REPORT_SECONDS)
                 if not finished or self._closed or self._clock.now() >= report_deadline:
                     return None
+
+            # 3. Wait for `keep_session` to join a coordinator.
             if connection is None:
                 self._clock.wait(self._ready, report_deadline - self._clock.now())
                 continue
+
+            # 4. Report the finished items, and ask for more.
             wanted = next_batch_size(len(finished), self._clock.now() - self._batch_started_at, self._max_batch)
             reports = [item.report for item in finished]
             if self._stop_reason:
@@ -248,12 +255,13 @@ class Consumer:
         self, connection: Connection, reported: list[ItemTerm], assignments: list[ItemAssignment] | None
     ) -> None:
         """Handle a response, which acknowledges `reported` and carries new `assignments`."""
+        is_round_complete = assignments is None
         self._reset_failures()
         with self._lock:
             self._forget(reported)
             if self._connection is not connection:
                 return  # that session is gone, and the new one did not claim these items
-            if assignments is None:
+            if is_round_complete:
                 self._info = self._info._replace(address="")
                 self._connection = None
             for assignment in assignments or ():
@@ -262,7 +270,7 @@ class Consumer:
                 self._queued.append(item)
             self._batch_size = len(self._queued)
             self._batch_started_at = self._clock.now()
-        if assignments is None:
+        if is_round_complete:
             connection.close()
             if self._once:
                 self.close()
@@ -327,7 +335,7 @@ class Consumer:
                     self._return_queued_items(connection)
                     confirmed = connection
                     next_at = now + self._policy.renew_every
-                elif not info.address:
+                elif not info.address:  # there is nothing to join until `follow` wakes us
                     next_at = math.inf
                 elif now >= next_at:
                     self._join(info)  # the immediate renewal that follows confirms the session
@@ -352,7 +360,7 @@ class Consumer:
             connection.close()
             raise
         joined = info._replace(fence=fence, round=current_round)
-        obsolete: Connection | None
+        obsolete: Connection | None  # the connection to close, outside the lock
         with self._lock:
             if self._info.is_later(joined):  # `follow` has moved on in the meantime
                 obsolete = connection

@@ -207,6 +207,7 @@ class Coordinator:
             LookupError: the session is not current, or this coordinator has stopped. The consumer must report its
                 finished items again.
         """
+        # 1. Apply the outcomes.
         wakeup = threading.Event()
         self._check_session(consumer, session_number)
         self._apply_outcomes(consumer, finished)
@@ -216,6 +217,7 @@ class Coordinator:
         if consumer == self._own:
             self._wakeup.set()  # `run` may be waiting for this consumer to become idle
         while True:
+            # 2. Assign what is available. Joining `_waiting` under the same lock means that no wake-up is missed.
             wakeup.clear()
             with self._lock:
                 self._check_session(consumer, session_number)
@@ -229,9 +231,11 @@ class Coordinator:
                 self._waiting[wakeup] = None
                 closed = self._closed  # read with `complete`: `run` also closes when the last item is done
             try:
+                # 3. Write the record before responding, so that the next leader knows what the consumer was told.
                 if change_to_record:
                     self._record(change_to_record)
                     change_to_record = 0
+                # 4. Respond, or wait and try again.
                 if complete:
                     return None
                 if assignments or not wanted:
@@ -380,7 +384,7 @@ class SessionStream(Stream):
         self._consumer = join_arguments[0]
         self._join_arguments = join_arguments
         self._session: Session | None = None
-        self._confirmed = False
+        self._confirmed = False  # whether the consumer has renewed, and so has seen the response to its join
 
     def next_batch(self) -> list[Any]:
         """Start the session on the first call, and renew it on later calls."""
@@ -397,5 +401,6 @@ class SessionStream(Stream):
         A consumer that never renewed may have timed out on the join response, and may still be working on an item from
         an earlier session. That is why consumers renew a new session immediately.
         """
-        if self.left and self._confirmed and self._session:
+        is_clean_close = self.left  # set by the RPC server just before this call
+        if is_clean_close and self._confirmed and self._session:
             self._coordinator.leave(self._consumer, self._session)

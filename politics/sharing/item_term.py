@@ -77,21 +77,22 @@ class ItemTerm:
         self.result: str | None = None
         """The encoded result or error, reported with the outcome."""
         self._clock = clock
-        self._own_stop_reason = ""
-        self._lost_reason = ""
+        self._own_stop_reason = ""  # set by `ask_to_stop`; the item is still held
+        self._lost_reason = ""  # set by `drop`, or by `held` when it finds that the proof has expired
         self._forked = fork_detector()
 
     @property
     def lost(self) -> LostEvent:
         """Set when the job must stop. Created lazily, because most fast items never need it."""
+        # `_lost` goes through the instance's dict, whose atomic `setdefault` gives racing threads the same event.
         event: LostEvent | None = vars(self).get("_lost")
-        if event is None:  # `setdefault` is atomic, so threads that race here get the same event
+        if event is None:
             event = vars(self).setdefault("_lost", LostEvent(self))
         return event
 
     @property
     def _stop_reason(self) -> str:
-        """Why the job must stop although the item is still held."""
+        """Why the job must stop although the item is still held. `LostEvent` reads this too."""
         return self._own_stop_reason or self.proof.reason
 
     @property

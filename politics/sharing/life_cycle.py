@@ -105,7 +105,7 @@ class SharedLifeCycle(TokenLifeCycle):
         )
         self._buckets = worker.buckets
         self._mismatch_log = LogThrottle(log, clock)
-        self._fence = 0
+        self._fence = 0  # the last bucket's fencing token, so that the next round continues above it
         super().__init__(worker, self._coordinate, self._items, **dependencies)
         self._bucket_worker = worker
         self._zone = find_zone(zone_name(worker.timezone)) if worker.schedule else UTC
@@ -151,12 +151,16 @@ class SharedLifeCycle(TokenLifeCycle):
         assert lead
         assert note
         timeout = session_timeout_seconds(worker.policy)
+
+        # 1. Wait until no worker can hold a bucket of an unfinished earlier round.
         if note.must_wait:
             message = "%s: earlier buckets were left unfinished; waiting %.0f s for their workers to stop"
             log.info(message, self.group, timeout)
             term.lost.wait(timeout)
             term.check()
             note.must_wait = False
+
+        # 2. Resume from the recorded progress.
         table = AssignmentTable(
             note.start,
             size=worker.buckets,
@@ -182,6 +186,8 @@ class SharedLifeCycle(TokenLifeCycle):
             clock=self._clock,
             on_returned=lambda returns: self._report_returned_buckets(returns, term),
         )
+
+        # 3. Make the record show the coordinator's live state, then serve the workers, including this process.
         note.error = coordinator.item_error
         note.retries = coordinator.retries
         note.progress = coordinator.progress
@@ -194,6 +200,8 @@ class SharedLifeCycle(TokenLifeCycle):
             unsubscribe()
             self._endpoint.coordinator = None
             self._fence = table.fence
+
+        # 4. Raise if the lease ended first, or if a bucket has failed permanently.
         if not table.complete:
             term.check()
         elif table.error or note.has_failed:

@@ -123,14 +123,14 @@ class RegisteredTask:
         """
         classes = self._classes(data.get("method"))
         work = self.work
-        args, kwargs, identity, state = (
-            unpack_objects(data.get(name, empty), classes) for name, empty in CALL_DEFAULTS.items()
-        )
+        stored = {name: unpack_objects(data.get(name, empty), classes) for name, empty in CALL_DEFAULTS.items()}
+        args = stored["args"]
+        kwargs = stored["kwargs"]
         if not isinstance(args, list) or not isinstance(kwargs, dict):
             raise BadJob(f"{self.name} cannot be called with args={args!r} and kwargs={kwargs!r}")
-        if isinstance(work, type):
+        if isinstance(work, type):  # call one of its methods, with the rebuilt object as `self`
             work = self._method(data.get("method"))
-            args = [self._object(identity, state, classes), *args]
+            args = [self._object(stored["object"], stored["state"], classes), *args]
         _check_arguments(self.name, work, args, kwargs)
         return functools.partial(work, *args, **kwargs)
 

@@ -59,7 +59,7 @@ class WorkerProcesses(LifeCycle):
         self._pass_fds = pass_fds
         self._describe_job = describe_job
         self._lock = threading.Lock()
-        self._timed_out = False
+        self._timed_out = False  # whether a process exited with `EXIT_TIMED_OUT` while we were stopping
         self._children = set[subprocess.Popen[bytes]]()
 
     @property
@@ -132,6 +132,7 @@ class WorkerProcesses(LifeCycle):
 
     def _wait_for_exit(self, child: subprocess.Popen[bytes]) -> int:
         """Wait for a process to exit and return its status. If it failed, its process group is killed too."""
+        # Block without reaping (`WNOWAIT`), because that must happen under the lock. Without `waitid`, poll instead.
         if hasattr(os, "waitid"):  # Python 3.11 and 3.12 lack it on macOS
             os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         status = self._reap(child)

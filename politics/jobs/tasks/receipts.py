@@ -145,6 +145,7 @@ class Receipt:
         now = SystemClock().now
         seconds = math.inf if timeout is None else total_seconds(timeout, "timeout", error=BadJob)
         end = now() + seconds
+        # This is the polling loop too: `_find` raises `TimeoutError` until the job is done, and the last one escapes.
         return retrying(
             SystemClock(),
             first=0.02,

@@ -38,7 +38,7 @@ class TaskTerm:
         """Set when the task must stop."""
         self._job = job
         self._clock = clock
-        self._stop_reason = ""
+        self._stop_reason = ""  # `lost` reads it, and counts as set once it is not empty
 
     def remaining(self) -> float:
         """Return the seconds until another worker may claim the job. Only `ask_to_stop` sets `lost`."""

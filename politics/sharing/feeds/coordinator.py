@@ -120,22 +120,22 @@ class FeedCoordinator(Coordinator):
         self._failing = {} if failing is None else failing
         is_new = state.position is None and not state.progress.assigned
         start = source.start if is_new else state.position
-        # The source position before each item, starting at `_first`, the first unfinished one.
+        # The source position before each item from `_first` on. `_add` appends, and `state` drops the finished ones.
         self._positions = {mark: start}
-        self._first = mark
-        self._newest = state.newest
+        self._first = mark  # the first unfinished item, as of the last `state`
+        self._newest = state.newest  # how far the previous feeder had read; `_renumber` clears it
         self._source_ended = state.source_ended
         self._buffered_bytes = 0
         self._largest_item = 0
         # No item is read into the table before this time; see `FeedState.lost`.
         self._grows_at = clock.now() + timeout if state.lost else 0.0
-        self._room_available = threading.Event()
+        self._room_available = threading.Event()  # wakes the source thread
         self._local_consumers = set[str]()  # consumers in this process
         self._requeued = list[str]()  # failed items that the changed source will yield a second time
         self._reducing = threading.Lock()  # serializes calls of `reduce`
 
     def state(self) -> FeedState:
-        """Return the state to record."""
+        """Return the state to record, and forget the source positions of the items that it shows as done."""
         with self._lock:
             progress = self._table.progress()
             if progress.mark > self._table.size:  # workers finished items that this feeder has not reread yet
@@ -222,7 +222,7 @@ class FeedCoordinator(Coordinator):
     def _apply_outcomes(self, consumer: str, finished: FinishedItems) -> None:
         """Count each failure and reduce each result, then record the outcomes of the items that have not failed."""
         settled = []
-        reserved = None  # the item whose failure or result is being processed
+        reserved = None  # the item that is unassignable until we are through with it; `except` frees it again
         try:
             for entry in finished:
                 number, fence, outcome, result = entry
@@ -242,8 +242,9 @@ class FeedCoordinator(Coordinator):
                     error = self._reduce_result(number, encoded_result)
                 if error:
                     self._fail(number, consumer, error)
-                reserved = None
-                if not error:
+                    reserved = None
+                else:
+                    reserved = None
                     settled.append(entry)
         except BaseException:
             # Ctrl-C or a SIGTERM handler interrupted a loop in this process, which will resend the result.
@@ -386,6 +387,7 @@ class FeedCoordinator(Coordinator):
         logged = False
         while not self._closed and not self._source_ended:
             with self._lock:
+                # Checked before the source is read, so that the read reflects all work on the released items.
                 all_released = self._table.all_released
             try:
                 yield from self._source.resumed(position, self._newest)
@@ -406,12 +408,15 @@ class FeedCoordinator(Coordinator):
 
         Failed items keep their numbers, which identify them in the failure store.
         """
+        # 1. Look for the failed items in the changed source.
         found = dict[int, tuple[str, int]]()
         for history in [*self._table.failed_items.values()]:
             if history.state is AttemptState.RETRYING:
                 with contextlib.suppress(Exception):  # the item is gone, or will be read with the rest
                     item = self._source.found_again(history.position, history.skip, self._newest)
                     found[history.number] = to_buffered(item)
+
+        # 2. Retire the old numbers.
         with self._lock:
             failed_items = self._table.renumber()
             if failed_items is None:
@@ -419,6 +424,8 @@ class FeedCoordinator(Coordinator):
             self._first = self._table.size
             self._newest = None
             self._positions = {self._first: position}
+
+        # 3. Store which failed items were found, and forget the others.
         for number, history in failed_items.items():
             with self._tolerating_outage(number):
                 if number in found:
@@ -427,6 +434,8 @@ class FeedCoordinator(Coordinator):
                     message = "%s: cannot find failed item %d in the changed source; it may never be retried: %s"
                     log.warning(message, self.lease_term.name, number, history.error)
                     self._failure_store.clear(number)
+
+        # 4. Requeue those that were found. `_add` skips them when the source yields them again.
         with self._lock:
             for number in found.keys() & failed_items.keys():
                 data, size = found[number]
@@ -440,6 +449,7 @@ class FeedCoordinator(Coordinator):
     def _read_requeued(self) -> None:
         """Read the requeued items, which the feed's progress already counts as done."""
         for history in [*self._table.failed_items.values()]:
+            # 1. Requeue a dead letter if an operator has requested a retry since it failed.
             is_retry_pending = self._retry_request not in ("", history.retry_request)
             if history.state is AttemptState.DEAD_LETTERED and is_retry_pending:
                 history = replace(
@@ -449,6 +459,7 @@ class FeedCoordinator(Coordinator):
                 with self._lock:
                     self._table.failed_items[history.number] = history
                     self._table.requeue(history.number)
+            # 2. Read the item if it was requeued, just now or by an earlier feeder.
             if history.state is AttemptState.REQUEUED:
                 try:
                     data, size = to_buffered(self._source.found_again(history.position, history.skip, self._newest))
@@ -479,6 +490,7 @@ class FeedCoordinator(Coordinator):
                 has_room = self._buffered_bytes < READ_AHEAD_BYTES or not self._table.data
                 if delay <= 0 and has_room and self._table.grow(READ_AHEAD_ITEMS):
                     self._positions[number + 1] = position
+                    # After a failover, the item may be done already, or have been read as a requeued one.
                     if not self._table.is_done(number) and number not in self._table.data:
                         self._table.data[number] = data, size
                         self._buffered_bytes += size

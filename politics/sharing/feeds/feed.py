@@ -63,7 +63,7 @@ class Feed:
     ) -> None:
         reject_fast_failover(options.get("fast_failover"), "A feed")
         self.name = name
-        self.options = options.copy()
+        self.options = options.copy()  # as the user gave them, for `items`
         self._source = source
         self._reduce = reduce
         self._progress = progress
@@ -76,10 +76,10 @@ class Feed:
         options["store"] = self._register
         self._leader_loop = LeaderLoop(name, self._feed, plan=self._plan, **options)
         self._forked: Callable[[], bool] = lambda: True  # there is no local coordinator before the block starts
-        self._metadata: _FeedMetadata | None = None
+        self._metadata: _FeedMetadata | None = None  # set by `_plan` before each election, and used by `_feed`
         self._known = FeedState()  # the last state that this process saw
         self._failing = dict[str, float]()  # when each source error first occurred
-        self._may_explain_wait = is_progress_visible(progress)
+        self._may_explain_wait = is_progress_visible(progress)  # cleared once the explanation is printed
 
     @property
     def begun(self) -> bool:
@@ -186,7 +186,7 @@ class Feed:
             attempts=self._attempts,
             failing=self._failing,
         )
-        note.state = coordinator.state
+        note.state = coordinator.state  # from now on, every write of the record has the live state
         self._endpoint.coordinator = coordinator
         self._is_feeder.set()
         try:
@@ -212,6 +212,7 @@ class _FeedMetadata:
         self.start = start
         self._address = address
         self.state: Callable[[], FeedState] = lambda: start
+        """Returns the state to record. `Feed._feed` replaces it once the coordinator exists."""
 
     def __call__(self, now: float) -> Mapping[str, Any]:
         return self.state().encode(self._address())

@@ -57,7 +57,7 @@ class Items:
         self._options = options
         self._feed = feed
         self._policy = LeasePolicy(ttl=options.get("lease_ttl", 10.0))
-        self._item: ItemTerm | None = None
+        self._item: ItemTerm | None = None  # the item that the loop body is processing
 
     def __iter__(self) -> Iterator[Any]:
         """Yield items until all are done. If the loop exits early, the current item goes to another worker."""
@@ -65,6 +65,8 @@ class Items:
             raise RuntimeError(f"Feed {self._name!r} has not started. Put the loop inside `with feed(…) as offered:`")
         # Each loop gets its own worker, which stops with the loop even if this object lives on.
         work = ItemWorker(self._name, self._policy, self._options, self._feed)
+        # Python 3.11 hides the type of an exception in flight. So `loop_exit_error` recognizes Ctrl-C and `sys.exit()`,
+        # which are not failures of the item, by a rise in their classes' reference counts above this baseline.
         references_before = count_exit_references()
         try:
             work.begin()
@@ -75,7 +77,8 @@ class Items:
             if work.error:
                 raise work.error
         except GeneratorExit:
-            # Python closes a generator in the same way after a `break` and after an error in the loop body.
+            # Python closes a generator in the same way after a `break` and after an error in the loop body. Only the
+            # error leaves a traceback that points at our caller's frame, so `loop_exit_error` looks for one.
             frame = inspect.currentframe()
             error = loop_exit_error(frame.f_back if frame else None, references_before)
             if error:
@@ -146,7 +149,7 @@ class ItemWorker:
         """The error that ends the loop early, if any."""
         self._forked = fork_detector()
         self._started_at = self._clock.now()
-        self._warned = False
+        self._warned = False  # suppresses the advice to start a feeder: it was given, or a feeder was seen
         self._first_fence = 0  # identifies the feeder at the time the loop started
 
     def begin(self) -> None:
@@ -197,7 +200,9 @@ class ItemWorker:
         state = FeedState.of(record)
         waited = self._clock.now() - self._started_at
         fence = record.fence if record else 0
-        self._first_fence = self._first_fence or fence
+        if not self._first_fence:
+            self._first_fence = fence
+        # An error that was already recorded when the loop started may have been fixed, so a new feeder gets a chance.
         feeder_changed = fence != self._first_fence
         waited_for_fix = waited > FIXED_FEEDER_WAIT_POLLS * self._policy.poll
         is_feeder_overdue = waited > 1.5 * self._policy.ttl

@@ -243,7 +243,10 @@ class CountedSource(Source):
 
 
 def _with_positions(items: Iterable[Any], position: Any) -> SourceItems:
-    """Pair each item that follows `position` with the position after it."""
+    """Pair each item that follows `position` with the position after it.
+
+    A position's `next_checksum` is known only once the next item is read, so it is then filled in, in place.
+    """
     before = position if isinstance(position, CheckedPosition) else None
     for number, item in enumerate(items, (position or 0) + 1):
         after = CheckedPosition(number, item_checksum(item))
@@ -276,7 +279,7 @@ class IteratorSource(CountedSource):
 
     def __init__(self, items: Iterator[Any]) -> None:
         self._items = items
-        self._read = 0
+        self._read = 0  # how many items the iterator has yielded; the last ones are in `_last`
         self._reading = threading.Lock()  # a thread of an earlier term may still be blocked in next()
         self._last: deque[Any] = deque(maxlen=REPLAY_ITEMS)
         self._error: BaseException | None = None  # sticky: a failed iterator would end early or skip an item
@@ -295,10 +298,10 @@ class IteratorSource(CountedSource):
         """
         if first < self.oldest:
             raise ValueError(f"A generator cannot rewind to item {first}. Pass feed() the function that creates it")
-        number = min(first, self._read)
+        number = min(first, self._read)  # items before `first` that are still unread must be read too
         while True:
             with self._reading:
-                if number == self._read:
+                if number == self._read:  # it is not in `_last` yet, so advance the iterator
                     if self._error:
                         raise self._error
                     try:

@@ -113,8 +113,8 @@ class LineSource(Source):
         """
         offset = position or 0
         last_checksum = getattr(position, "checksum", None)
-        while True:
-            start = offset
+        while True:  # one pass over the file, which only `rescan` repeats
+            pass_start = offset
             with TextFile(self.path, self.encoding, self.errors) as file:
                 try:
                     for found in self._items(file, offset, last_checksum):
@@ -128,10 +128,10 @@ class LineSource(Source):
                         raise
             if not self.rescan:
                 return
-            if start == offset:
+            if offset == pass_start:  # the pass found nothing
                 time.sleep(POLL_SECONDS)
                 yield None
-            offset = 0
+            offset = 0  # no checksum is verified at this offset
 
     def _items(self, file: TextFile, offset: int, last_checksum: int | None) -> SourceItems:
         """Yield the items from an offset to the end of the file.
@@ -147,6 +147,7 @@ class LineSource(Source):
         item_pattern = re.compile(b"(?:%b){%d}" % (line_pattern, self.per_item))  # `per_item` complete lines
         rest = b""  # read but not yet yielded
         while True:
+            # 1. Read a block, or leave the loop at the end of a finished file.
             block = file.read()
             if not block:
                 if not _is_finished(file, rest, last_line):
@@ -156,6 +157,8 @@ class LineSource(Source):
                 if not block:
                     break
             rest = rest + block
+
+            # 2. Yield the full items. `start` is an index into `rest`, and `offset` is the same place in the file.
             start = 0
             while found := item_pattern.match(rest, start):
                 item, size = self._item(file, rest[start : found.end() - 1], offset)
@@ -164,9 +167,13 @@ class LineSource(Source):
                 preceding = rest[max(0, start - CHECKSUM_BYTES) : start]
                 yield item, CheckedPosition(offset, file.checksum(preceding))
             rest = rest[start:]
+
+            # 3. Reject an oversized line before more of it is buffered.
             last_line_start = rest.rfind(newline) + 1
             if len(rest) - last_line_start > MAX_ITEM_BYTES:
                 raise self._too_long(offset + last_line_start)
+
+        # 4. Yield the lines that are left at the end of the file.
         while rest:
             item, size = self._item(file, rest.removesuffix(newline), offset)
             checksum = file.checksum(rest[:size])

@@ -28,7 +28,7 @@ class PartialLine:
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
-        self._size = -1
+        self._size = -1  # the file's size at the last check, or -1 before the first
         self._since = 0.0  # when the file was first seen with that size
         self._warned = False
 
@@ -42,6 +42,7 @@ class PartialLine:
         if status.st_size != self._size:
             self._size = status.st_size
             self._since = started_at
+        # An old file needs no quiet period, but a repeated check waits anyway, so that the caller does not spin.
         is_repeated_check = self._since < started_at
         if is_repeated_check or time.time() - status.st_mtime < OLD_FILE_SECONDS:
             while uptime() < started_at + QUIET_SECONDS:

@@ -136,7 +136,7 @@ class RowSource(Source):
         found = self.begin(position)
         if isinstance(position, dict) and isinstance(newest, dict) and position != newest:
             yield from _reread(found, position, newest)
-        yield from found
+        yield from found  # the same iterator, so it continues after what `_reread` took
 
     def _windows(self, last: Any) -> Iterator[list[Any] | None]:
         """Yield the rows after key `last`, one window at a time, and None while there are no new rows."""

@@ -36,7 +36,7 @@ class StreamingTable(AssignmentTable):
     """
 
     more = True
-    """Whether the source may have more items than `size`."""
+    """Whether the source may have more items than `size`. The feeder clears it when the source is exhausted."""
 
     def __init__(
         self,
@@ -159,6 +159,7 @@ class StreamingTable(AssignmentTable):
         The item is unassignable until `end`, `fail` or `settle`. A duplicate report has no effect.
         """
         session = self.sessions.get(consumer)
+        # The outcome counts if the consumer holds the item, or if the item is free, as after the session has ended.
         if session and session.fences.get(number) == fence:
             del session.fences[number]
         elif not self._is_unreserved(number):
@@ -257,7 +258,7 @@ class StreamingTable(AssignmentTable):
         """Requeue an item that counts as done, once it is reread. `in_doubt` means that a consumer may hold it."""
         self._requeued.add(number)
         if in_doubt:
-            self._in_doubt[number] = False
+            self._in_doubt[number] = False  # in doubt, and not reported as done
         else:
             self._free[number] = Availability(-math.inf)
 

@@ -103,6 +103,7 @@ class TextFile:
             raise
 
     def _open(self, encoding: str, errors: str | None) -> None:
+        """Detect the format and set `_text`: `file` itself, or a decompressor, a transcoder or both on top of it."""
         given_encoding = codecs.lookup(encoding).name.removesuffix("-sig")
         decompressor = _match_magic(_DECOMPRESSORS, self.file.read(16))
         self.file.seek(0)
@@ -118,7 +119,7 @@ class TextFile:
         self.encoding = bom_encoding or given_encoding
         if self.encoding == "utf-8" and not bom_encoding and not errors:
             _check_utf8(self.file.name, sample)
-        if "\n".encode(self.encoding) != b"\n":
+        if "\n".encode(self.encoding) != b"\n":  # as in UTF-16, whose lines cannot be split at a single byte
             self._text = _Transcoder(self._text, self.encoding)
             sample = self._text.read(SAMPLE_BYTES)
             self.encoding = "utf-8"
@@ -152,7 +153,7 @@ class TextFile:
             is_same_line = last_checksum in (None, self.checksum(before))
             if len(before) < size or not is_line_end or not is_same_line:
                 raise self._changed_error()
-        elif self._text is self.file:
+        elif self._text is self.file:  # only a plain file can start with a hole
             with suppress(OSError, AttributeError):  # the file is one big hole, or SEEK_DATA is unsupported
                 # Portable Python builds for Linux (conda, uv) may have no name for SEEK_DATA.
                 seek_data = 3 if sys.platform == "linux" else os.SEEK_DATA
@@ -165,7 +166,7 @@ class TextFile:
         Raises:
             FileChanged: the file was truncated, even if it has grown again.
         """
-        if self._text is self.file:
+        if self._text is self.file:  # in a plain file, check that the last bytes read are still there
             self.file.seek(self.offset - len(self._last))
             if self.file.read(len(self._last)) != self._last:
                 raise self._changed_error()
@@ -233,7 +234,7 @@ class _Transcoder:
     def seek(self, offset: int) -> None:
         self._file.seek(0)
         self._decoder = codecs.getincrementaldecoder(self._encoding)("replace")
-        self._rest = b""
+        self._rest = b""  # transcoded, but not yet returned by `read`
         while offset:  # the offset counts transcoded bytes, so they must be read and discarded
             block = self.read(BLOCK_BYTES)
             if not block:
