@@ -68,6 +68,7 @@ class Mark:
             os.write(self.descriptor, b"%b\n%f" % (_identity(record, self._status), not_before))
             # A mapping keeps the lock even if the application closes all descriptors.
             self._mappings = [mmap.mmap(self.descriptor, 0)]
+            """The one mapping, until `remove` takes it. A list, because `pop` is atomic: only one caller can get it."""
             os.replace(temporary, path)  # so that a mark is never visible before it is locked
         except BaseException:
             with contextlib.suppress(OSError):
@@ -79,8 +80,11 @@ class Mark:
         """Withdraw the mark, so that the end of its term is not taken for a crash. Thread-safe and idempotent."""
         if os.getpid() != self._pid:
             return
-        # `pop` is atomic, so the first caller gets the only mapping, and every other gets an IndexError.
-        with contextlib.suppress(IndexError, OSError), self._mappings.pop() as mapping:
+        try:
+            mapping = self._mappings.pop()
+        except IndexError:  # it was already removed
+            return
+        with contextlib.suppress(OSError), mapping:
             mapping[0] = ord("-")  # spoil the identity, because a standby may have the file open already
             os.close(self.descriptor)
             # Keep the file while the next mark has to inherit its time, or if a successor has replaced it.
@@ -115,6 +119,7 @@ class CrashMarks:
             record: the record that started the term.
             after_crash: whether the previous holder may have died.
         """
+        # After a possible crash, allow no early takeover for a full TTL. Otherwise inherit the previous mark's limit.
         not_before = self._clock.now() + self._ttl
         if not after_crash:
             previous = self._read()

@@ -50,7 +50,9 @@ class LeasePoller:
         self.view = View()
         """What this candidate has observed of the lease."""
         self._wake = threading.Event()
+        """Set by `nudge`, and so by every hint, to end the wait for the next poll. `_poll_loop` clears it."""
         self._hint_bucket_full_at = 0.0
+        """The state of the hint rate limiter: see `after_hint`."""
         self._outage = OutageTracker(
             log,
             self.name,
@@ -62,8 +64,11 @@ class LeasePoller:
             leases=[self.name],
         )
         self._reported_fence: int | None = None
+        """The token of the leader that was last reported: 0 for no leader, and None before the first report."""
         self._record_error = ""
+        """Why the last read found the record unreadable, or empty."""
         self._empty_since: float | None = None
+        """When the cell was first found empty, or None if the last read found a record."""
 
     def _reset_if_forked(self) -> None:
         if self._forked():
@@ -90,16 +95,19 @@ class LeasePoller:
         self._reset_if_forked()
         forked = self._forked  # keep this one: a child must not use or close its parent's subscription
         hints = self._register.watch(self.name, self.nudge)
-        has_closed_hints = False
+        must_resubscribe = False
         nudged = True  # the view may be old, so the first poll reads the whole record
         try:
             while True:
+                # 1. Consume any nudge before polling, so that one that arrives during the poll causes another.
                 self._reset_if_forked()  # this replaces `_wake`, so it must come first
                 if self._wake.is_set() and not stop.is_set():
                     self._limit_hint_rate(stop, remaining)
                 self._wake.clear()
                 if stop.is_set():
                     return
+
+                # 2. Poll. If the store is unavailable, back off and start again.
                 try:
                     found = poll(nudged)
                 except StoreUnavailable as exc:
@@ -109,14 +117,16 @@ class LeasePoller:
                     if hints and self._outage.refused:  # their connection would keep trying to log in
                         hints.close()
                         hints = None
-                        has_closed_hints = True
+                        must_resubscribe = True
                     self._clock.wait(self._wake, min(pause, remaining()))
                     continue
                 self._outage.record_success()
-                if has_closed_hints:
+                if must_resubscribe:
                     hints = self._register.watch(self.name, self.nudge)
-                    has_closed_hints = False
+                    must_resubscribe = False
                 yield found
+
+                # 3. Wait for the next poll.
                 if remaining() <= 0:
                     return
                 live = hints is not None and hints.live and not forked()

@@ -343,7 +343,7 @@ class BatchRegister(FullRegister):
     def swap_many(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
         """Perform the swaps in batches."""
         answers: list[Any | StoreUnavailable | None] = []
-        while len(answers) < len(swaps):
+        while len(answers) < len(swaps):  # `swap_batch` appends to `answers`, perhaps for only part of its batch
             start = len(answers)
             try:
                 self.swap_batch(swaps[start : start + self.batch_size], answers)

@@ -67,6 +67,8 @@ class LeaseRenewer:
         # terms themselves costs 10% more time at 10,000 leases.
         self._renewals: list[tuple[float, int, int]] = []
         self._polls: list[tuple[float, int, int]] = []
+        # Stale entries may remain in the heaps, and are skipped when popped. An entry is stale if its number is no
+        # longer in `_by_number`, or if it is a poll whose time is no longer its watch's `poll_at`.
         self._by_number: dict[int, TermWatch] = {}
         self._watches: dict[LeaseTerm, TermWatch] = {}
         self._closing_hints: collections.deque[tuple[float, str, Hints]] = collections.deque()
@@ -75,14 +77,16 @@ class LeaseRenewer:
         self._lock = threading.Lock()
         self._wake = threading.Event()
         self._thread: threading.Thread | None = None
+        """Set by `start`, and cleared by the thread when it is about to exit. Both hold the lock."""
         self._backup = BackupRenewer(functools.partial(list, self._watches), clock.now, ElectionError)
         self._failing = False
+        """Whether the last renewal failed, so that an outage is logged only once."""
         self._polls_paused_until = -math.inf
-        """Polling is suspended until this time, because the last request failed."""
+        """Polling is suspended until this time, because a request failed. A successful renewal resets it."""
         self._round_trip = 0.0
         """The duration of the last request, in seconds."""
         self._wakes_at = 0.0
-        """When the thread's current wait should end."""
+        """When the thread's current wait should end. It is not a local variable, because `skip` moves it."""
 
     def add(self, term: LeaseTerm, *, brief: bool = False) -> None:
         """Renew `term` until it ends. `brief` says that it is likely to end before its first poll."""
@@ -310,7 +314,10 @@ class LeaseRenewer:
         return due
 
     def _log_outcome(self, term: LeaseTerm, error: ElectionError | None = None) -> None:
-        """Log the first failed renewal of an outage, and the first successful one after it."""
+        """Log the first failed renewal of an outage, and the first successful one after it.
+
+        This also suspends polling if the store is unavailable, and otherwise resumes it.
+        """
         if error and not self._failing:
             failed = Event(EventKind.RENEWAL_FAILED, term.name, term.fence, reason=str(error))
             text = "%s: cannot renew, %.1f s of leadership left: %s"
@@ -325,6 +332,7 @@ class LeaseRenewer:
 
     def _poll_next(self, until: float) -> bool:
         """Run one poll that is due by `until`, renewing the lease if it has changed. Return whether one was due."""
+        # 1. Claim the earliest poll and its hints. A hint that arrives from now on schedules another poll.
         with self._lock:
             if not self._polls or self._polls[0][_TIME] > until:
                 return False
@@ -340,6 +348,8 @@ class LeaseRenewer:
             min_interval = len(self._renewals) / MAX_POLLS_PER_SECOND
         if not term.valid:
             return True
+
+        # 2. Poll, postpone the poll or skip it. Afterwards `pending_hints` counts those that are still unhandled.
         if watch.subscribes_at_first_poll and self._subscribe_late(watch):
             pending_hints += 1  # stands for any hint that was sent before the subscription
         now = self._clock.now()
@@ -352,6 +362,8 @@ class LeaseRenewer:
             due, pending_hints = self._poll_now(term, now, interval, pending_hints, renewal_due)
         else:  # no poll is due yet, and any hint was caused by our own write
             pending_hints = 0
+
+        # 3. Hand those hints back, and schedule the next poll.
         with self._lock:
             watch.pending_hints += pending_hints
             if due < watch.poll_at:  # unless a hint has scheduled an earlier poll
@@ -408,7 +420,7 @@ class LeaseRenewer:
             next_due = self._renew_due_and_report_stall()
             if next_due is None:
                 with self._lock:
-                    if not self._renewals:
+                    if not self._renewals:  # otherwise a term was just added, and its `start` relies on this thread
                         self._thread = None
                         return
                 continue
@@ -489,7 +501,7 @@ def renew_in_background(register: Register, term: LeaseTerm, *, brief: bool = Fa
     """Hand `term` to this process's renewal thread for `register`. For `brief`, see `LeaseRenewer.add`."""
     new = LeaseRenewer(SystemClock())
     renewer = _renewers.setdefault(id(register), new)
-    if renewer is new:
+    if renewer is new:  # `setdefault` is atomic, so of several threads with their first term only one gets here
         cleanup = weakref.finalize(register, _renewers.pop, id(register), None)
         cleanup.atexit = False
     if renewer.forked():

@@ -133,12 +133,13 @@ class OutageTracker:
         store: str = "the store",
     ) -> None:
         self.answered = False
-        """Whether the store has ever responded."""
+        """Whether the store has ever responded. `LeasePoller` also sets it, as soon as a read succeeds."""
         self.failures = 0
         """The number of consecutive failures; 0 while the store is up."""
         self._refusals = 0
         """How many of those failures were refusals. See `retry_refusals`."""
         self._on_refusal: Callable[[bool], None] | None = None
+        """The callback of `retry_refusals`. While it is None, a refusal raises `StoreUnusable`."""
         self._log = log
         self._name = name
         self._store = store
@@ -289,7 +290,7 @@ def retry_forever(
         if error:
             failed(error, state.attempt_number)
 
-    return retrying(
+    reraising = retrying(
         clock or SystemClock(),
         first=first,
         longest=longest,
@@ -297,4 +298,6 @@ def retry_forever(
         wake=stop,
         stop=stop_when_event_set(stop),
         before_sleep=before_sleep,
-    ).copy(retry_error_callback=lambda _state: None)
+    )
+    # When tenacity gives up, it returns the result of this callback, and ignores `reraise`.
+    return reraising.copy(retry_error_callback=lambda _state: None)

@@ -78,16 +78,19 @@ class LeaseTerm:
         """Set when the work must stop, because the lease has ended or the leader was asked to resign."""
         self._cell = cell
         self._lease = lease
+        """Every confirmed write replaces this object, so `is` shows whether one has landed during a request."""
         self._metadata = note
         self._clock = clock
         self._on_open = on_open
         self._on_event = on_event
         self._record = lease.record  # includes the orders seen at the last read
-        self._encoder: Callable[[Mapping[str, Any]], bytes] | None = None
+        self._encoder: Callable[[Mapping[str, Any]], bytes] | None = None  # built from `_record` by `_encode`
         self._encoder_generation = ""  # the store generation that `_encoder` writes
         self._forked = fork_detector()
         self._stop_reason = ""
+        """Why the work was asked to stop, or empty. This sets `lost`, but the term stays valid."""
         self._end_reason = ""
+        """Why the term has ended, or empty. Set by `_end`, or by `valid` when it finds that the deadline has passed."""
         self.resigned = False
         """Whether `resign` was called. After that the store may be closed, so no more requests may be sent."""
         self._writing = threading.Lock()  # held for the whole round trip of a write
@@ -205,7 +208,7 @@ class LeaseTerm:
                 log.warning(
                     "%s: could not release the lease, so standbys must wait for it to expire: %s", self.name, exc
                 )
-                responded = isinstance(exc, BadRecord)
+                responded = isinstance(exc, BadRecord)  # an unreadable record is still a response
         if was_leading:
             # Wait for the renewer's request. The caller may close the store next, and a late request would reopen it.
             with self.renewal_lock:

@@ -41,7 +41,7 @@ class MovedModuleFinder:
         warnings.warn(f"{old} is now {new}{details}", DeprecationWarning, stacklevel=2)
         current = importlib.import_module(new)
         if not renamed:
-            sys.modules[old] = current
+            sys.modules[old] = current  # `import` returns what it finds there afterwards, and discards `module`
             return
         public = getattr(current, "__all__", [name for name in vars(current) if not name.startswith("_")])
         vars(module).update({name: getattr(current, name) for name in public})

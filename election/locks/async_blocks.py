@@ -45,12 +45,17 @@ class AsyncBlock:
         self._loop = asyncio.get_running_loop()
         self._acquire = acquire
         self._acquired = asyncio.Event()
+        """Thread to task: the acquisition has ended, and `_term` or `_error` holds its result."""
         self._finished = asyncio.Event()
+        """Thread to task: the thread is done, and has released any lease that it held."""
         self._leaving = threading.Event()
+        """Task to thread: stop waiting for the lock, or release it."""
         self._waiting = _CancellableWait(self._leaving)
         self._term: LeaseTerm | None = None
         self._error: BaseException | None = None
+        """What the acquisition or the release has raised."""
         self._exc_info: tuple[object, ...] = ()
+        """How the block ended. `exit` stores it before it sets `_leaving`, for the term's `__exit__`."""
         self._thread = new_thread(self._hold, f"election-lock-{name}")
 
     async def enter(self) -> LeaseTerm:

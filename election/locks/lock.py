@@ -71,6 +71,7 @@ class Lock:
 
     _candidate_class: type[LockCandidate] = LockCandidate
     _reentrant = False
+    """Whether a thread or task that holds the lock may request it again, as for a second permit."""
 
     def __init__(
         self,
@@ -88,6 +89,7 @@ class Lock:
         self.timeout = _checked_timeout(timeout)
         self._leases: Sequence[str] = [self.name]
         self._seen: dict[str, View] = {}
+        """The last view of each lease. Every `Acquisition` starts from these, and updates them when it ends."""
         self._policy = LeasePolicy(ttl=ttl, fast_failover=fast_failover)
         self._store = store
         if store is not None:

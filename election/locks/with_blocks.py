@@ -49,7 +49,7 @@ in one thread."""
 def begin(lock: object, term: LeaseTerm, caller: FrameType) -> None:
     """Register a block that `caller` has entered."""
     _open_blocks[term] = Block(lock, term, threading.get_ident(), _suspendable_frame(caller), _is_exit_stack(caller))
-    if not _is_called_by_a_pool(caller):
+    if not _is_called_by_a_pool(caller):  # the pool's next job would seem to be inside this block
         _enclosing_terms.set((*_open_enclosing_terms(), term))
 
 

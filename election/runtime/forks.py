@@ -51,6 +51,7 @@ class ProcessLocal(Generic[T]):
     def __init__(self, factory: Callable[[], T], *, keep_inherited: bool = True) -> None:
         self._factory = factory
         self._values = {_current_generation(): factory()}
+        """The values by `_generation`. A child has a higher number than its parent, so it finds none at first."""
         if not keep_inherited:
             call_after_fork(self._drop_inherited)
 
@@ -149,5 +150,6 @@ def _after_fork() -> None:
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork
+    # The forking thread is the one that survives in the child, so it can release the lock on both sides.
     os.register_at_fork(before=no_fork.acquire, after_in_parent=no_fork.release, after_in_child=no_fork.release)
     os.register_at_fork(after_in_child=_after_fork)

@@ -31,7 +31,7 @@ def lazy_getattr(
             return resolve(renamed[name])
         if name in homes:
             value = getattr(importlib.import_module(homes[name]), name)
-            setattr(sys.modules[module], name, value)
+            setattr(sys.modules[module], name, value)  # so that later uses do not come here
             return value
         if not name.startswith("_"):
             with contextlib.suppress(ModuleNotFoundError):

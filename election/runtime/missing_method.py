@@ -17,6 +17,7 @@ class MissingMethod:
         self._name = name
 
     def __get__(self, instance: object, cls: type) -> Any:
+        # This attribute hides any method of that name in the classes that follow its owner in the MRO, so look there.
         later_bases = super(self._owner, cls if instance is None else instance)
         if hasattr(later_bases, self._name):  # the application's own mixin, such as `threading.Thread`
             return getattr(later_bases, self._name)

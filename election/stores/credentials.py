@@ -90,6 +90,7 @@ class _Call:
     started_at: float
     ended_at: float | None = None
     problem: str = ""
+    """Why the call has failed, or empty. A successful call puts its login in `_last_logins`."""
     permanent: bool = False
     done: threading.Event = field(default_factory=threading.Event)
 
@@ -137,12 +138,17 @@ class LoginSource:
         self._module = module
         self._attribute = attribute
         self._provider: Any = None
+        """None until the first call imports it. `_ask_provider` replaces a class with its instance."""
         self._calls = ProcessLocal(_Calls)
         self._has_logged_in = False
+        """Whether a login has ever worked. After that, a rejection or a failed call is only an outage."""
         self._logged_problem = ""
+        """The last `_Call.problem` that `_wait_for_login` saw, so that it warns only when the problem changes."""
+        # These timings are for `measure` and `delay_seconds`. They do not affect connections.
         self._slowest_call_seconds = 0.0
         self._import_seconds = 0.0
         self._import_started_at: float | None = None
+        """None unless the import is in progress."""
 
     def connect(self, open_with: Callable[[ProvidedLogin], C], server: str = "") -> C:
         """Return `open_with(login)`. If the server rejects that login, try once more with a new one.
@@ -154,24 +160,29 @@ class LoginSource:
                 until a login has worked. Other errors of `open_with` pass through.
         """
         gate = _gates.get().setdefault((self.name, server), LoginGate())
+
+        # 1. Ask the provider. Afterwards `_latest_login` is its result, or an earlier one if it is slow or has failed.
         call = self._call(REUSE_SECONDS)
         self._wait_for_login(call)
+
+        # 2. Log in. After a rejection, try once more if the provider then has a different login.
         for is_retry in (False, True):
             wait_seconds = SHARED_LOGIN_SECONDS if call.done.is_set() else SHARED_FALLBACK_SECONDS
             try:
                 connection = gate.log_in(self._latest_login, functools.partial(_log_in, open_with), wait_seconds)
             except LoginRejected as rejected:
                 rejection = str(rejected)
-                login = rejected.login
+                rejected_login = rejected.login
             else:
                 self._has_logged_in = True
                 return connection
             if is_retry:
                 break
-            next_login = self._login_after(login)
-            if next_login == login:
+            next_login = self._login_after(rejected_login)
+            if next_login == rejected_login:
                 break
-        # Raised outside of the `except` block, because the driver's error may hold the password.
+
+        # 3. Give up. Raise outside of the `except` block, because the driver's error may hold the password.
         message = f"{rejection} (the login is from {OPTION}={self.name})"
         if self._latest_login().password.endswith("\n"):
             message += ". The password ends with a newline: call strip() on it"

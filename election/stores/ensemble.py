@@ -67,7 +67,10 @@ class EnsembleRegister(BatchRegister, Generic[C]):
         self.settings = settings
         self.endpoints = settings.endpoints
         self._endpoint_index = 0
+        """The server to connect to, modulo their number. Incrementing it fails over to the next one."""
         self._highest_seen: dict[str, float] = {}
+        """The highest revision (etcd) or zxid (ZooKeeper) seen in each generation. A server below it was rolled back.
+        It is infinite for a generation that was replaced, so that its return always counts as a rollback."""
         self._listener = HintListener(self._stream)
         # Both client libraries detect a closed connection themselves.
         self._holder = ProcessLocal(lambda: ConnectionHolder[C](readable=lambda _: False))
@@ -90,8 +93,8 @@ class EnsembleRegister(BatchRegister, Generic[C]):
         return self._new_connection(host, port)
 
     def _connect(self) -> C:
-        """Return a prepared connection to the first server that responds."""
-        permanent = True
+        """Return a prepared connection to the first server that responds, and keep it in the holder."""
+        all_permanent = True
         for remaining in reversed(range(len(self.endpoints))):
             connection = self._next_connection()
             try:
@@ -101,9 +104,9 @@ class EnsembleRegister(BatchRegister, Generic[C]):
                 self._endpoint_index += 1
                 if not isinstance(exc, StoreUnavailable):
                     raise
-                permanent = permanent and exc.permanent
-                if not remaining:  # permanent only if it is permanent on every server
-                    raise StoreUnavailable(str(exc), permanent=permanent) from exc
+                all_permanent = all_permanent and exc.permanent
+                if not remaining:
+                    raise StoreUnavailable(str(exc), permanent=all_permanent) from exc
             else:  # assigned last, so that Ctrl-C cannot leave a closed connection in the holder
                 self._holder.get().connection = connection
                 return connection

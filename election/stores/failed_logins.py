@@ -42,6 +42,7 @@ class _OneGoesFirst:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._first: _Attempt | None = None
+        """The attempt that went first. Once it has ended or is overdue, the next thread to arrive takes its place."""
 
     @contextlib.contextmanager
     def attempt(self, seconds: float) -> Iterator[None]:
@@ -72,6 +73,7 @@ class _Rejection:
     login: object
     message: str
     count: int
+    """How often in a row this very login object was rejected."""
     retry_at: float
 
 
@@ -85,6 +87,7 @@ class LoginGate:
     def __init__(self) -> None:
         self._threads = _OneGoesFirst()
         self._rejection: _Rejection | None = None
+        """The latest rejection, or None once a login has worked. Each is a new object, so `is` reveals a newer one."""
 
     def log_in(self, latest_login: Callable[[], L], connect: Callable[[L], C], wait_seconds: float) -> C:
         """Return `connect(latest_login())`. Threads that arrive meanwhile wait up to `wait_seconds` for the outcome.
@@ -128,6 +131,7 @@ class _CommandLogins:
         self._threads = _OneGoesFirst()
         self._was_accepted = False
         self._refusal = ""
+        """The permanent error of the first contact, which is raised again instead of connecting."""
 
     def connect(self, connect: Callable[[], C]) -> C:
         if self._was_accepted:  # a later refusal is an outage

@@ -115,11 +115,14 @@ class _ListenerThread:
     def __init__(self, connect: Callable[[], HintStream]) -> None:
         self.forked = fork_detector()
         self.stop = threading.Event()
+        """Set for good by `end`. A later watch gets a new `_ListenerThread`."""
         self.live = False
+        """Whether the current stream has yielded its first item, and has not ended."""
         self._connect = connect
         self._lock = threading.Lock()
         self._watches = dict[str, set[CellWatch]]()
         self._stream: HintStream | None = None
+        """The current stream, through which other threads change subscriptions or end it. None while reconnecting."""
 
     def add(self, watch: CellWatch) -> None:
         with self._lock:
@@ -158,6 +161,7 @@ class _ListenerThread:
         clock = SystemClock()
         failures = 0
         while not self.stop.is_set():
+            # 1. Connect, and dispatch notifications until the stream ends.
             live_since: float | None = None
             try:
                 stream = self._connect()
@@ -169,10 +173,14 @@ class _ListenerThread:
                         self._notify(names)
             except StoreUnavailable as exc:
                 log.debug("change notifications are unavailable: %s", exc)
+
+            # 2. If the stream was live, notify every watch, so that its owner returns to the normal poll rate.
             self._stream = None
             self.live = False
             if live_since is not None:
                 self._notify(None)
+
+            # 3. Back off before reconnecting.
             stable = live_since is not None and clock.now() - live_since >= STABLE_SECONDS
             failures = 1 if stable else failures + 1
             delay = backoff(failures, random.random(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)

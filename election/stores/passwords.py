@@ -32,7 +32,7 @@ def redacted(url: object) -> object:
     shown = ""
     position = 0
     for start, end in spans:
-        if start >= position:
+        if start >= position:  # a span that overlaps the previous one only extends its `***`
             shown += text[position:start] + "***"
         position = max(position, end)
     return shown + text[position:]

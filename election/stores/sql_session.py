@@ -30,7 +30,7 @@ class _SessionHolder(ConnectionHolder[S]):
         self.generation_seen: tuple[str | None, float] = (None, 0.0)
         """The current generation, and when this process first saw it."""
         self.stale = False
-        """Whether the generation has changed since the session was validated."""
+        """Whether the generation has changed since the session was validated. If so, `_use` replaces the session."""
 
     def disconnect(self) -> None:
         self.stale = False

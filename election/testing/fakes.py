@@ -89,11 +89,14 @@ class FaultyStore:
         self.mute = False
         self.live = True
         self._changed: collections.deque[str] = collections.deque()
+        """The names that were written but not yet notified. `_send_hints` does that once the lock is released."""
         self.cells: dict[str, Cell] = {}
         self._clock = clock
         self._started_at = clock.now() - total_seconds(age, "age")
         self._lossy = False
+        """Whether a cell was evicted or flushed since the last restart or restore."""
         self._epoch = 1
+        """The store's generation. A version is (epoch, number)."""
         self._versions = itertools.count(1)
         self._delayed: list[tuple[int, str, bytes, Any]] = []
         self._name = uuid.uuid4().hex
@@ -280,7 +283,7 @@ class FaultyRegister(FullRegister):
                 answers.append(self._swap(*swap))
             except StoreUnavailable as exc:
                 for later in swaps[number + 1 :]:
-                    self._faults.insert(0, fault)
+                    self._faults.insert(0, fault)  # `_swap` takes it from the queue again
                     with contextlib.suppress(StoreUnavailable):
                         self._swap(*later)
                 return answers + [exc] * (len(swaps) - number)
@@ -288,12 +291,12 @@ class FaultyRegister(FullRegister):
 
     def _swap(self, name: str, data: bytes, expected: Any | None) -> Any | None:
         fault = self._faults.pop(0) if self._faults else None
+        if fault is None:
+            return self.store._swap(name, data, expected)
         if fault is Fault.DELAYED:
             self.store._delayed.append((self.store._epoch, name, data, expected))
-        elif fault is not Fault.DROPPED:
-            version = self.store._swap(name, data, expected)
-            if fault is None:
-                return version
+        elif fault is not Fault.DROPPED:  # the write lands, and only its response is lost
+            self.store._swap(name, data, expected)
         raise StoreUnavailable("the store did not answer")
 
     def watch(self, name: str, news: Callable[[], object]) -> FaultyHints | None:

@@ -9,7 +9,7 @@ import ssl
 import warnings
 from collections.abc import Iterator, Sequence
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, NoReturn
 from urllib.parse import urljoin
 
 from requests import Session
@@ -63,6 +63,7 @@ class EtcdConnection:
     def __init__(self, host: str, port: int, settings: EnsembleSettings) -> None:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.socket: socket.socket | None = None
+        """The only socket that this connection ever opens. Set by the first request: see `_without_reconnect`."""
         self.dropped = False
         """Whether a request found the connection closed, and so was never sent."""
         self.closed = False
@@ -104,16 +105,20 @@ class EtcdConnection:
         """
         owner = self
 
+        def drop_request() -> NoReturn:
+            owner.dropped = True
+            raise ConnectionError("the connection was closed")
+
         class Connection(pool.ConnectionCls):  # type: ignore[misc]
             def connect(self) -> None:
-                if owner.socket is None and not owner.closed:
-                    super().connect()
-                    owner.socket = self.sock
-                    if not owner.closed:  # another thread may just have closed it
-                        return
+                may_connect = owner.socket is None and not owner.closed
+                if not may_connect:
+                    drop_request()
+                super().connect()
+                owner.socket = self.sock
+                if owner.closed:  # another thread has closed it in the meantime
                     self.close()
-                owner.dropped = True
-                raise ConnectionError("the connection was closed")
+                    drop_request()
 
         # urllib3's default queue has a lock. A child forked while another thread holds it would hang at exit.
         queue = staticmethod(lambda _: SimpleQueue[Any]())

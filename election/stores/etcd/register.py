@@ -86,9 +86,10 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
                 except StoreUnavailable as exc:
                     holder.disconnect()
                     if isinstance(exc, NotApplied) and remaining and not exc.permanent:
-                        continue
+                        continue  # reconnect to the same member
                     self._endpoint_index += 1
-                    if remaining <= 1 or exc.permanent or not retry:  # at most one timeout per member
+                    has_attempt_for_next_member = remaining > 1  # the spare one must not add a timeout
+                    if not has_attempt_for_next_member or exc.permanent or not retry:
                         raise
                 except BaseException:
                     holder.disconnect()
@@ -98,6 +99,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
     def _prepare(self, connection: EtcdConnection) -> None:
         connection.log_in()
         while True:
+            # 1. Keep the stored generation, unless the cluster may have been restored.
             response = connection.transact([], [key_range(self._generation_key)])
             with connection.errors():
                 value, mod = first_entry(response["responses"][0]["response_range"]) or (None, 0)
@@ -105,17 +107,22 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
             first = connection.sample_state()
             second = connection.sample_state()
             if stored and not was_restored(stored, first, second, self._highest_seen.get(stored.name, 0)):
+                current = stored
                 break
-            stored = Generation(uuid.uuid4().hex, second.cluster, lower_bound(first, second))
+
+            # 2. Start a new one. If another client is first, go back and check its generation.
+            current = Generation(uuid.uuid4().hex, second.cluster, lower_bound(first, second))
             unchanged = compare(self._generation_key, mod=mod)
-            response = connection.transact([unchanged], [put(self._generation_key, stored.dump())])
+            response = connection.transact([unchanged], [put(self._generation_key, current.dump())])
             if response.get("succeeded"):
                 break
-        if stored.name not in self._highest_seen:
+
+        # 3. Adopt it.
+        if current.name not in self._highest_seen:
             # If an earlier generation reappears, the cluster was restored.
             self._highest_seen = dict.fromkeys(self._highest_seen, math.inf)
-        self._highest_seen.setdefault(stored.name, second.revision)
-        connection.generation = stored
+        self._highest_seen.setdefault(current.name, second.revision)
+        connection.generation = current
         connection.connected_at = SystemClock().now()
 
     def identity(self) -> str:

@@ -50,12 +50,18 @@ class _Attempt:
     patient_until: float = 0.0
     """Requests wait for the login until then, even if that exceeds their timeout."""
     done: threading.Event = field(default_factory=threading.Event)
+    """Set by `Login._log_in` once `access` or `error` holds the outcome."""
     access: ClusterAccess | None = None
     error: StoreUnavailable | None = None
     credential: Credential = field(default_factory=Credential)
+    """The newest credential. An attempt starts with that of the previous one, and keeps it if it fails."""
     reuse_until: float = 0.0
+    """When a finished attempt is replaced, whether it succeeded or failed. `Login.reject` brings this forward."""
     rejected: bool = False
     """Whether the API server has rejected this credential, in this attempt or in the one that it repeats."""
+
+    def has_expired(self) -> bool:
+        return self.done.is_set() and uptime() >= self.reuse_until
 
 
 @dataclass(slots=True)
@@ -84,16 +90,7 @@ class Login:
         Raises:
             StoreUnavailable: The configuration is invalid (permanent), or the plugin has failed or is still running.
         """
-        state = self._state.get()
-        last = attempt = state.attempt
-        if attempt is None or (attempt.done.is_set() and uptime() >= attempt.reuse_until):
-            fresh = self._prepare(last)
-            with state.lock:  # if several threads get here, the first one's attempt is started and the others share it
-                if state.attempt is last:
-                    state.attempt = fresh
-                attempt = state.attempt or fresh
-            if attempt is fresh:
-                self._start(attempt, last or _Attempt())
+        attempt = self._current_attempt()
         seconds = max(self._settings.timeout, attempt.patient_until - uptime())
         timeout = None if seconds == math.inf else seconds
         if not attempt.done.wait(timeout):
@@ -107,19 +104,38 @@ class Login:
         """Load the kubeconfig and the credentials again, because `access` did not work."""
         attempt = self._state.get().attempt
         if attempt and attempt.access is access:
+            # A first rejection ends the attempt now. After a repeated one, pause, or each request would run the plugin.
             if not attempt.rejected:
                 attempt.reuse_until = 0.0
             elif attempt.reuse_until > uptime() + RETRY_SECONDS:
                 attempt.reuse_until = uptime() + RETRY_SECONDS
             attempt.rejected = True
 
-    def _prepare(self, last: _Attempt | None) -> _Attempt:
-        """Return a new attempt. Read the configuration first, unless the last credential has merely expired."""
-        if last and not (last.rejected or last.error):
+    def _current_attempt(self) -> _Attempt:
+        """Return the attempt that is running or can still be reused, or else start one."""
+        state = self._state.get()
+        previous = state.attempt
+        if previous is not None and not previous.has_expired():
+            return previous
+
+        ours = self._prepare(previous)  # outside the lock, because it may read files
+        with state.lock:
+            latest = state.attempt
+            if latest is not None and latest is not previous:
+                return latest  # another thread has replaced `previous` in the meantime, so share its attempt
+            state.attempt = ours
+        self._start(ours, previous or _Attempt())
+        return ours
+
+    def _prepare(self, previous: _Attempt | None) -> _Attempt:
+        """Return a new attempt. Read the configuration first, unless the previous credential has merely expired."""
+        if previous:
+            if previous.rejected or previous.error:
+                self._load_context()
             return _Attempt()
+
+        # Only the first login of a process may take longer than the timeout.
         user = self._load_context().user
-        if last:
-            return _Attempt()
         if "exec" in user and is_interactive(user["exec"]):  # the plugin may prompt the user
             return _Attempt(patient_until=math.inf)
         return _Attempt(patient_until=uptime() + self._settings.timeout + FIRST_LOGIN_SECONDS)
@@ -136,27 +152,29 @@ class Login:
         self._context = replace(context, namespace=self._settings.namespace or first.namespace)
         return self._context
 
-    def _start(self, attempt: _Attempt, last: _Attempt) -> None:
+    def _start(self, attempt: _Attempt, previous: _Attempt) -> None:
+        """Log in. A plugin may be slow, so it runs on a thread that requests can stop waiting for."""
         context = self._context
         assert context
-        attempt.credential = last.credential
-        has_plugin = "exec" in context.user or "auth-provider" in context.user
-        if not has_plugin:
-            self._log_in(attempt, context, None)
+        attempt.credential = previous.credential
+        if not _has_plugin(context):
+            self._log_in(attempt, context, previous)
             return
         try:
             name = "politics-kubernetes-login"
-            threading.Thread(target=self._log_in, args=(attempt, context, last), name=name, daemon=True).start()
+            threading.Thread(target=self._log_in, args=(attempt, context, previous), name=name, daemon=True).start()
         except BaseException:
             attempt.error = StoreUnavailable("Cannot start a thread for the Kubernetes credential plugin")
             attempt.done.set()
             raise
 
-    def _log_in(self, attempt: _Attempt, context: Context, last_run: _Attempt | None) -> None:
-        """Complete `attempt`. `last_run` is the previous attempt, or None if the user has no plugin.
+    def _log_in(self, attempt: _Attempt, context: Context, previous: _Attempt) -> None:
+        """Complete `attempt`, which replaces `previous`.
 
         Running a plugin is costly, so only its failures and rejected credentials are reused for `RETRY_SECONDS`.
         """
+        has_plugin = _has_plugin(context)
+        # Waiting threads get this error if an unexpected exception, such as Ctrl-C, ends the login.
         attempt.error = StoreUnavailable("Loading the Kubernetes credentials was interrupted")
         try:
             with self._configuration_errors():
@@ -167,7 +185,7 @@ class Login:
                 advice = _login_advice(context)
             attempt.access = ClusterAccess(context.cluster, context.namespace, tls, headers, advice)
             attempt.error = None
-            attempt.rejected = bool(last_run and last_run.rejected and last_run.credential == credential)
+            attempt.rejected = has_plugin and previous.rejected and previous.credential == credential
             attempt.credential = credential
             lifetime = math.inf if credential.expires_at is None else credential.expires_at - time.time()
             if lifetime <= 0:
@@ -175,7 +193,7 @@ class Login:
             attempt.reuse_until = uptime() + lifetime
         except StoreUnavailable as exc:
             attempt.error = exc
-            pause = RETRY_SECONDS if last_run else 0
+            pause = RETRY_SECONDS if has_plugin else 0
             attempt.reuse_until = uptime() + pause
         finally:
             attempt.done.set()
@@ -194,6 +212,10 @@ class Login:
                 source = "the kubeconfig"
                 advice = "Outside a pod, use kubernetes://NAMESPACE?kubeconfig=PATH&context=NAME"
             raise StoreUnavailable(f"Cannot load {source}: {reason}. {advice}", permanent=True) from None
+
+
+def _has_plugin(context: Context) -> bool:
+    return "exec" in context.user or "auth-provider" in context.user
 
 
 def _credential(context: Context, ca: bytes, last_token: str) -> Credential:

@@ -206,6 +206,7 @@ class _WatchStream(HintStream):
     def __init__(self, connection: KubernetesConnection) -> None:
         self._connection = connection
         self._reading = False
+        """Whether iteration has begun. From then on `__iter__` releases the connection, and `close` only interrupts."""
         # Any cached state will do for hints. Without `resourceVersion`, the watch fails while the cache lags behind.
         query = {"watch": 1, "resourceVersion": 0, "timeoutSeconds": WATCH_SECONDS}
         try:

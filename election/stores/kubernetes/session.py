@@ -42,6 +42,7 @@ class KubernetesSession:
         self._connection: KubernetesConnection | None = None
         self._throttled_until = 0.0
         self._denied_since: float | None = None
+        """When the API server began to respond with 401 or 403. Any other status resets it to None."""
 
     def connect(self) -> KubernetesConnection:
         """Return a new connection, for a watch."""
@@ -69,12 +70,16 @@ class KubernetesSession:
         with self._lock:
             if uptime() < self._throttled_until:
                 raise StoreUnavailable("Kubernetes is throttling requests (429 Too Many Requests)")
+
+            # 1. Connect, or reconnect if the connection was idle for long or the credentials were reloaded.
             idle = self._last_use.must_reconnect(lambda: False)  # urllib3 detects a closed connection itself
             if idle or (self._connection and self._connection.cluster is not cluster):
                 self._disconnect()
             if self._connection is None:
                 self._connection = KubernetesConnection(cluster, self._timeout)
             connection = self._connection
+
+            # 2. Send the request, and return unless the response is an error.
             try:
                 with connection.errors():
                     response = connection.send(method, path, body=body, query=query)
@@ -93,18 +98,25 @@ class KubernetesSession:
                 if isinstance(exc, StoreUnavailable) and exc.permanent:
                     self._login.reject(cluster)  # the cluster's CA may have been rotated
                 raise
+
+            # 3. The error response was read in full, so the connection stays open.
             raise self._error(status, message, cluster)
 
     def _error(self, status: int, message: Json, cluster: ClusterAccess) -> StoreUnavailable:
+        """Return the exception for an error response. A 429 also suspends requests for `THROTTLE_SECONDS`."""
         text = f"Kubernetes responded {status}: {message.get('message', 'no message')}"
-        from_api_server = _is_status(message)
-        error = RequestRefused if status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND) else StoreUnavailable
+        if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            return self._denial_error(status, text, message, cluster)
         if status == HTTPStatus.TOO_MANY_REQUESTS:
             self._throttled_until = uptime() + THROTTLE_SECONDS
-        if status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
-            if from_api_server and message.get("details", {}).get("kind") == "namespaces":
-                text += f". Run: kubectl create namespace {cluster.namespace}"
-            return error(text, permanent=from_api_server and status in _PERMANENT_STATUSES)
+        from_api_server = _is_status(message)
+        if from_api_server and message.get("details", {}).get("kind") == "namespaces":
+            text += f". Run: kubectl create namespace {cluster.namespace}"
+        error = RequestRefused if status == HTTPStatus.NOT_FOUND else StoreUnavailable
+        return error(text, permanent=from_api_server and status in _PERMANENT_STATUSES)
+
+    def _denial_error(self, status: int, text: str, message: Json, cluster: ClusterAccess) -> StoreUnavailable:
+        """Return the exception for a 401 or 403. If the user was not recognized, have the credentials reloaded."""
         if status == HTTPStatus.UNAUTHORIZED:
             text += ". The token or client certificate is invalid or has expired"
         else:
@@ -113,7 +125,8 @@ class KubernetesSession:
             self._login.reject(cluster)  # the user may have logged in since the credentials were loaded
             if cluster.login_advice:
                 text += f". {cluster.login_advice}"
-        if not from_api_server:
+        error = RequestRefused if status == HTTPStatus.FORBIDDEN else StoreUnavailable
+        if not _is_status(message):
             return error(text)
         if self._denied_since is None:
             self._denied_since = uptime()

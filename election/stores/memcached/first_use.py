@@ -26,6 +26,7 @@ class FirstUse:
         self.first_epoch = ""
         """The epoch of the register's first connection."""
         self._recorded_epoch = ""
+        """The epoch in which `record` has nothing left to do. `possible_loss` clears it if the key is missing."""
         self._uptime_by_epoch: dict[str, int] = {}
         """The last first use that was read. It never changes within an epoch."""
 

@@ -53,7 +53,7 @@ def wait_for_greeting(connection: Any, sock: socket.socket, endpoint: tuple[str,
     """
     try:
         sock.settimeout(timeout)
-        sock.recv(1, socket.MSG_PEEK)
+        sock.recv(1, socket.MSG_PEEK)  # a peek leaves the greeting for PyMySQL to read
     except TimeoutError:
         pending = _pending_with(endpoint)
         pending[sock] = time.monotonic()

@@ -134,8 +134,9 @@ class MySQLRegister(SessionRegister[MySQLSession]):
 
     def _current_generation(self) -> str:
         ((_, rows),) = self._execute("SELECT @politics_generation")
-        generation = rows[0][0]
-        return self._record_generation(generation, b"")[0]
+        generation: str = rows[0][0]
+        self._record_generation(generation, b"")
+        return generation
 
     def identity(self) -> str:
         """Return a random ID stored in the table."""

@@ -38,6 +38,7 @@ class Notifications:
             self._waker = waker
             listening = dict[str, str]()
             while not self._closed:
+                # 1. Check the session, and bring its subscriptions up to date.
                 wanted = self._wanted.copy()
                 added = wanted.keys() - listening.keys()
                 removed = listening.keys() - wanted.keys()
@@ -52,14 +53,16 @@ class Notifications:
                 if changes:
                     session.execute(*changes)
                 listening = wanted
+
+                # 2. Yield notifications until the subscriptions change or the heartbeat is due.
+                # A cell that was just added may have changed before its subscription took effect.
+                changed = added | session.notified_channels()
                 while True:
-                    # A cell that was just added may have changed before its subscription took effect.
-                    changed = added | session.notified_channels()
                     yield [listening[channel] for channel in changed if channel in listening]
                     must_check_session = _wait_for_activity(wakeups, session.fileno())
                     if must_check_session:
                         break
-                    added = set()
+                    changed = session.notified_channels()
 
     def want(self, name: str) -> None:
         """Subscribe to this cell's channel."""

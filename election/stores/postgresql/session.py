@@ -113,7 +113,8 @@ class PostgreSQLSession:
         """The statements that start every transaction."""
         try:
             steps = generators.connect(make_conninfo("", **settings, **default_settings(settings)))
-            self._pg: pq.abc.PGconn = _wait(steps, -1, time.monotonic() + connect)
+            no_socket_yet = -1
+            self._pg: pq.abc.PGconn = _wait(steps, no_socket_yet, time.monotonic() + connect)
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, settings) from exc
         self._notified = set[str]()
@@ -195,7 +196,7 @@ class TimeoutConnection(psycopg.Connection[Any]):
         return str(value)
 
     def wait(self, gen: Generator[Any, Any, Any], *_: Any, **__: Any) -> Any:
-        """Return the response to a message. Raises TimeoutError."""
+        """Return the response to a message. psycopg calls this hook to wait for each one. Raises TimeoutError."""
         try:
             return _wait(gen, self.pgconn.socket, time.monotonic() + self.response_timeout)
         except TimeoutError:

@@ -77,6 +77,13 @@ class Link:
     Each connection starts with `stats`, to verify that the peer is memcached and not a proxy. Until then `connected`
     is False and nothing else is sent.
 
+    A link goes through these states, and `close` returns it to the first:
+
+    1. Closed: `socket` is None.
+    2. TCP is connecting: `_connect` has set `socket`.
+    3. Awaiting the response to `stats`: `flush` has set `_handshake_sent`.
+    4. Connected: `_parse` has set `connected`.
+
     Host names are resolved in a background thread, since DNS can be slow. They are resolved again before each
     connection attempt, so a server can be replaced by another host.
     """
@@ -99,12 +106,18 @@ class Link:
         self._handshake_sent = False
         self._host = host
         self._port = port
-        self._unsent = self._received = b""
+        self._unsent = b""
+        """Requests that wait for the handshake, or for room in the socket's buffer."""
+        self._received = b""
+        """The start of a response that is still incomplete."""
         self._failures = 0
         self._retry_at = 0.0
         self._addresses: list[tuple[int, tuple[str, int]]] = []
+        """The (family, address) pairs of the last successful lookup."""
         self._untried: list[tuple[int, tuple[str, int]]] = []
+        """Those that the current attempt to connect can still fall back to."""
         self._resolver: threading.Thread | None = None
+        """The lookup thread, until a call of `start` finds that it has finished."""
         self._needs_dns = not _is_ip_address(host)
         self._last_use = LastUse()
 
@@ -141,22 +154,27 @@ class Link:
             return
         if not self._needs_dns:
             self._resolve()
-        else:
-            if self._resolver is None:
-                resolver = threading.Thread(target=self._resolve, name="election-look-up", daemon=True)
-                try:
-                    resolver.start()
-                except RuntimeError as exc:  # out of threads, or the interpreter is exiting
-                    self.fail(exc)
-                    return
-                self._resolver = resolver
-                wait = 0 if self._failures else self.timeout
-                resolver.join(wait)
-            if self._resolver.is_alive():
-                return
-        self._resolver = None
+        elif not self._resolve_in_background():
+            return
         self._untried = list(self._addresses)
         self._connect()
+
+    def _resolve_in_background(self) -> bool:
+        """Start a lookup unless an earlier call has, and return whether it has finished."""
+        if self._resolver is None:
+            resolver = threading.Thread(target=self._resolve, name="election-look-up", daemon=True)
+            try:
+                resolver.start()
+            except RuntimeError as exc:  # out of threads, or the interpreter is exiting
+                self.fail(exc)
+                return False
+            self._resolver = resolver
+            wait = 0 if self._failures else self.timeout
+            resolver.join(wait)
+        if self._resolver.is_alive():
+            return False
+        self._resolver = None
+        return True
 
     def _resolve(self) -> None:
         try:
@@ -244,17 +262,17 @@ class Link:
     def _encode(self, name: str, request: Read | Write) -> tuple[bytes, Callable[..., Any]] | None:
         """Return a request's command and response parser, or None for a write that cannot succeed."""
         key = commands.key(name, self.prefix)
-        number = self.number
+        connection_id = self.number
         if isinstance(request, Read):
-            return commands.gets(key), functools.partial(_parse_read, key=key, number=number)
+            return commands.gets(key), functools.partial(_parse_read, key=key, number=connection_id)
         data = request.cell.encode()
         cas = None
         if request.expected is not None:
             read_on_connection, cas = request.expected
-            if read_on_connection != number or cas == commands.NO_CAS:
+            if read_on_connection != connection_id or cas == commands.NO_CAS:
                 return None
         command = commands.swap(key, data, cas)
-        return command, functools.partial(_parse_write, key=key, data=data, number=number)
+        return command, functools.partial(_parse_write, key=key, data=data, number=connection_id)
 
     def flush(self) -> None:
         """Send as much as the socket accepts. A new connection sends only the `stats` handshake."""
@@ -425,17 +443,22 @@ class Links:
             link.close()
 
     def _run_round(self, operations: Sequence[Operation[Any]], limit: float) -> None:
+        # 1. Send the requests. Without a majority of connections, reconnecting is too urgent to back off.
         for link in self.members:
             link.check_idle()
         started = time.monotonic()
         latest = started + limit
         urgent = not self._has_majority()
         waiting = self._send(operations, started, urgent=urgent)
+
+        # 2. Decide how long to wait.
         # A write that could not be sent is already refused, which may be enough to end its round.
         unfinished = {op for op in operations if not (REFUSED in op.responses and op.round.enough(op.responses))}
         # Nothing can succeed without a majority of connections, so wait for them even if nothing was sent.
         only_connecting = urgent and not unfinished
         end = latest if unfinished or only_connecting else started
+
+        # 3. Collect responses. Once every operation has enough, `end` is brought forward.
         while True:
             now = time.monotonic()
             if now >= end or not waiting:
@@ -453,6 +476,8 @@ class Links:
                         wait_for_stragglers = any(op.round.wait_for_stragglers for op in operations)
                         end = end_of_round(started, now, latest) if wait_for_stragglers else now
             waiting = [link for link in waiting if link.pending or link.connecting]
+
+        # 4. Fail the links whose responses are overdue. Other late responses stay pending, and are read later.
         for link in waiting:
             link.expire(now)
 

@@ -51,7 +51,7 @@ class _ProcessState:
         """The time of the last failed repair, by cell name."""
         self.identity_checked_at = 0.0
         self.identity_missing = False
-        """Whether a server may be missing the identity cell."""
+        """Whether a server may be missing the identity cell. `_repair` sets it, and each check updates it."""
         self.listed = IndexedNames()
 
 
@@ -151,7 +151,7 @@ class QuorumRegister(BatchRegister):
         """Return (value, version) for each name, or None where the register is empty."""
         local = self._process.get()
         found: dict[str, tuple[bytes, Version] | None] = {}
-        seen = Counter[tuple[str, Ballot]]()
+        times_seen = Counter[tuple[str, Ballot]]()
         for attempt in range(1, _READ_ATTEMPTS + 1):
             contended = list[tuple[str, Ballot, Sequence[Response]]]()
             rest = [name for name in names if name not in found]
@@ -170,11 +170,11 @@ class QuorumRegister(BatchRegister):
             if not contended:
                 return [found[name] for name in names]
             # A write is in progress, probably the holder's. Settling the value now would make that write fail.
-            seen.update((name, ballot) for name, ballot, _ in contended)
+            times_seen.update((name, ballot) for name, ballot, _ in contended)
             stuck = [
                 (name, responses)
                 for name, ballot, responses in contended
-                if seen[name, ballot] >= READS_BEFORE_SETTLING
+                if times_seen[name, ballot] >= READS_BEFORE_SETTLING
             ]
             if stuck:
                 _run(local.links, [(name, rules.settle(local.setup, responses)) for name, responses in stuck])
@@ -191,6 +191,8 @@ class QuorumRegister(BatchRegister):
         those in `written`.
         """
         now = time.monotonic()
+
+        # 1. Find the writes that a server has missed, except those whose repair has recently failed.
         due: dict[int, Version] = {}
         for index, version in enumerate(written):
             if isinstance(version, Version) and _is_behind(local.links, version):
@@ -199,8 +201,10 @@ class QuorumRegister(BatchRegister):
                     due[index] = version
         if due:
             local.identity_missing = True  # a server that lacks one cell may lack the identity cell too
-        if not local.identity_missing:
+        if not local.identity_missing:  # so nothing is due now, and no check is left over from an earlier call
             return written
+
+        # 2. Repair those cells.
         jobs = [(swaps[index].name, rules.repair(local.setup, version)) for index, version in due.items()]
         repaired = _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS)
         for (index, before), (after, _) in zip(due.items(), repaired, strict=True):
@@ -210,6 +214,8 @@ class QuorumRegister(BatchRegister):
                 written[index] = after
             else:
                 local.repair_failed_at[swaps[index].name] = now
+
+        # 3. Repair the identity cell, at most once in `REPAIR_RETRY_SECONDS`.
         if now - local.identity_checked_at >= REPAIR_RETRY_SECONDS:
             local.identity_checked_at = now
             local.identity_missing = self._repair_identity(local)

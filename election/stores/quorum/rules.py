@@ -231,7 +231,7 @@ def _is_settled_at(state: State, version: Version) -> TypeGuard[Choice]:
 def _take_promise(version: Version) -> Ballot | None:
     """Take the ballot reserved for this version's proposer. Return None if there is none left."""
     try:
-        return version.promised.pop()  # two threads may use one version at the same time
+        return version.promised.pop()  # atomic, so if two threads use one version, only one gets the ballot
     except IndexError:
         return None
 
@@ -308,6 +308,7 @@ def create(setup: Setup, value: bytes) -> Proposal:
         higher = Ballot(cell.promised.round + 1, setup.proposer)
         return Write(cell._replace(promised=higher), version)
 
+    # 1. Hold.
     if any(snapshot.cell and snapshot.cell.accepted != NEVER for snapshot in targets.values()):
         # The cells were read at different moments, so a value may have been chosen unseen. The holds exclude that: they
         # succeed only if all cells are still as they were.
@@ -317,11 +318,15 @@ def create(setup: Setup, value: bytes) -> Proposal:
         if len(held) < len(targets):
             return WriteFailure.REFUSED
         targets = held
+
+    # 2. Take.
     takes = _requests(setup, {number: take(snapshot.version) for number, snapshot in targets.items()})
     responses = yield Round(takes, lambda responses: _is_decided(takes, responses, setup.needed))
     taken = _written(takes, responses)
     if len(taken) < setup.needed:
         return WriteFailure.REFUSED
+
+    # 3. Accept.
     incarnations = {number: snapshot.cell.incarnation for number, snapshot in taken.items() if snapshot.cell}
     seen = tuple(incarnations.get(number, "") for number in range(setup.servers))
     return (yield from _accept(setup, ballot, value, taken, seen))

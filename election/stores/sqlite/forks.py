@@ -18,7 +18,9 @@ from election.stores.connection_holder import ConnectionHolder
 
 _files: weakref.WeakSet[ProcessLocal[ConnectionHolder[Any]]] = weakref.WeakSet()
 _fork_lock = threading.RLock()
+"""Guards `_files` and `_held_locks`. It is held from before a fork until after it, in both processes."""
 _held_locks: list[threading.Lock] = []
+"""The connection locks that `_before_fork` has taken, so that no thread reopens a file until `_after_fork`."""
 FORK_WAIT_SECONDS = 5.0
 """How long a fork waits for another thread to finish using a file."""
 

@@ -40,6 +40,7 @@ class WriterPresence:
 
             location = _locate(self._path)
             for directory, offset in _open_ancestors(self._path):
+                # The locks last as long as the descriptor, so it stays open until this object is collected.
                 finalizer = weakref.finalize(self, os.close, directory)
                 finalizer.atexit = False
                 starts = [offset]

@@ -51,7 +51,9 @@ class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc
     def __init__(self, settings: EnsembleSettings) -> None:
         super().__init__()
         self.sock: socket.socket | None = None
+        """The only socket that this handler ever opens. kazoo's thread sets it through `create_connection`."""
         self.failure = ": it is unresponsive, or its name does not resolve"
+        """Why there is no socket, for the error message. `create_connection` replaces this text if it fails."""
         self.untrusted = False
         self.tried = threading.Event()
         """Set once the attempt to connect has ended, whether or not it succeeded."""
@@ -121,6 +123,7 @@ class ZooKeeperConnection:
             command_retry=KazooRetry(**once),
             logger=NULL_LOGGER,
         )
+        # kazoo calls its listeners at every change of state. The first change is a successful connection.
         self.client.add_listener(lambda _: self._handler.tried.set())
 
     def open(self) -> None:
@@ -128,7 +131,8 @@ class ZooKeeperConnection:
         self.client.start_async()
         ended = self._handler.tried.wait(self._timeout)
         if not self.client.connected:
-            failure = CLOSED_HINT if ended and self._handler.sock else self._handler.failure
+            was_closed_by_server = ended and self._handler.sock is not None
+            failure = CLOSED_HINT if was_closed_by_server else self._handler.failure
             raise StoreUnavailable(
                 f"ZooKeeper at {self.address} is unreachable{failure}", permanent=self._handler.untrusted
             )

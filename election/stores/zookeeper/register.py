@@ -100,16 +100,21 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         """Load the generation, starting a new one if the servers may have been rolled back."""
         client = connection.client
         while True:
+            # 1. Read the generation. At first use, create the store's nodes and read again.
             list(connection.wait([client.sync_async(self._root)]))
             stored = connection.result_or_none(client.get_children_async(self._generation_key, include_data=True))
             if stored is None:
                 for path in [*_ancestors(self._generation_key), self._generation_key, self._cells]:
                     connection.ensure_node(path)
                 continue
+
+            # 2. Keep it, unless it is malformed or the servers were rolled back.
             children, stat = stored
             name = children[0] if len(children) == 1 else ""
             if RANDOM_ID.fullmatch(name) and not self._was_rolled_back(connection, name):
                 break
+
+            # 3. Start a new one. If another process is first, go back and check its generation.
             name = uuid.uuid4().hex
             txn = client.transaction()
             # The version check lets only one of several concurrent processes succeed.
@@ -119,6 +124,8 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             txn.create(f"{self._generation_key}/{name}")
             if succeeded(*connection.wait([txn.commit_async()])):
                 break
+
+        # 4. Adopt it.
         if name not in self._highest_seen:
             self._last_mzxid.clear()
             # If an earlier generation reappears, the ensemble was restored.
@@ -292,18 +299,18 @@ class _WatchStream:
 
     def __iter__(self) -> Iterator[set[str] | None]:
         yield None
-        armed = set[str]()
+        armed = set[str]()  # the cells with a watch that has not fired yet
         while self._connection.client.connected:
             event = self._events.get()
             if event is None:
                 return
-            name, changed = event
-            if changed:
+            name, has_fired = event
+            if has_fired:
                 armed.discard(name)
             if name in self._wanted and name not in armed:
                 armed.add(name)
                 self._set_watch(name)
-                yield {name}
+                yield {name}  # it may have changed while it had no watch
 
     def _set_watch(self, name: str) -> None:
         with self._connection.errors():
