@@ -67,7 +67,7 @@ def borrow(
     require_watchdog(f"use `with registry.borrow({url!r}):` in a Python program")
     with open_registry(where, tls=tls.load()) as registry, notifying_systemd():
         loan = registry.borrow(url, ttl=ttl, timeout=wait, holder=holder)
-        status = EXIT_LEASE_LOST
+        status = EXIT_LEASE_LOST  # stands if `LoanLost` comes before the command's own status
         try:
             with contextlib.suppress(LoanLost), loan, SignalQueue(*signals_to_handle()) as signals:
                 status = run_while(loan, ttl, command, loan_variables(loan), signals)

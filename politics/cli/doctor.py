@@ -69,15 +69,20 @@ def doctor(
         open_store(store, servers) as register,
         _discover_services(register) as services,
         _count_other_hosts() as other_hosts,
-        _discover_peers() as network,
-        _discover_peers(register) as store_peers,
+        _discover_peers() as over_mdns,
+        _discover_peers(register) as over_mdns_or_store,
     ):
-        mdns_peers, mdns_error = network()
-        peers, _ = store_peers()
+        # 1. Collect the results of discovery, which has been running since the block was entered.
+        mdns_peers, mdns_error = over_mdns()
+        peers, _ = over_mdns_or_store()
         announcements, remote_services = services()
         reader = without_creating(register)
         peers = with_current_identity(peers, reader, PollCache(reader))
+
+        # 2. Read the held leases now, so that their leaders can renew them during the other measurements.
         before = probe.read_held_leases(reader, peers)
+
+        # 3. Check this host, its network and the store.
         this_host = normalize_hostname(socket.gethostname())
         mdns_hosts = {peer.host for peer in mdns_peers} - {this_host}
         all_hosts = {peer.host for peer in peers} - {this_host}
@@ -86,6 +91,8 @@ def doctor(
         )
         found = [*check_host(probe.measure_host()), *check_network(measured)]
         found += check_store(register, configured, ttl, peers)
+
+        # 4. Check the leaders' clocks against their renewals, and then the records, the workers and the keys.
         after = probe.read_after_renewal(reader, peers, before)
         found += clocks.check_clocks([*clocks.compare(before, after)])
         found += findings.check_records(probe.unreadable(reader, peers))
@@ -154,20 +161,22 @@ def _discover_services(register: Register) -> Iterator[Callable[[], tuple[dict[s
         if _is_from_other_host(sighting):
             remote.set()
 
-    def discovered() -> tuple[dict[str, Properties], bool]:
-        if board:
-            board.settle(DISCOVERY_SECONDS)
-        return dict(announcements), remote.is_set()
-
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(MulticastUnavailable):
             beacon = stack.enter_context(Beacon(interfaces()))
             beacon.browse(ANNOUNCEMENT_KIND, on_sighting)
         board = None
         if is_shared(register) or (store_kind(register) == "sqlite" and not is_missing(register)):
+            # `dict` stands for a function that returns no announcements of our own.
             participant = BoardParticipant(ANNOUNCEMENT_KIND, register, dict, on_announcement, haste=False)
             board = join(participant, heartbeat())
             stack.callback(board.leave, participant, GOODBYE_TIMEOUT_SECONDS)
+
+        def discovered() -> tuple[dict[str, Properties], bool]:
+            if board:
+                board.settle(DISCOVERY_SECONDS)
+            return dict(announcements), remote.is_set()
+
         yield discovered
 
 

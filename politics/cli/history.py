@@ -145,14 +145,14 @@ def render_runs(runs: list[RunRecord], scheduler: str | None = None) -> list[Tex
     rows = [_cells(run, scheduler) for run in runs]
     titles = [title for title in rows[0] if any(row[title] for row in rows)]
 
-    def table() -> list[list[str]]:
-        body = [[row[title] for title in titles] for row in rows]
-        return [titles, *body]
+    def table(columns: list[str]) -> list[list[str]]:
+        body = [[row[title] for title in columns] for row in rows]
+        return [columns, *body]
 
     for title in MOVABLE_COLUMNS:
-        if title in titles and out.is_screen and not fits(table()):
+        if title in titles and out.is_screen and not fits(table(titles)):
             titles.remove(title)
-    heading, *lines = aligned(table())
+    heading, *lines = aligned(table(titles))
     heading.stylize("bold")
     for run, row, line in zip(runs, rows, lines, strict=True):
         removed = {title: cell for title, cell in row.items() if title not in titles}
@@ -170,7 +170,7 @@ def one_screen(lines: list[Text]) -> list[Text]:
     shown = 2  # at least the titles and one run
     if sum(heights) <= room or len(lines) == shown:
         return lines
-    while sum(heights[: shown + 1]) < room:
+    while sum(heights[: shown + 1]) < room:  # one more run still leaves a line for the hint
         shown += 1
     return [*lines[:shown], Text(f"{len(lines) - shown} more. To list all, add -n {len(lines) - 1}")]
 

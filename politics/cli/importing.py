@@ -106,6 +106,7 @@ def import_application(location: str) -> ModuleType:
             module = _import(location)
             _set_up_django()
         except Exception as exc:
+            # Django raises this if models are imported before its setup. It is matched by name, as Django is optional.
             if type(exc).__name__ != "AppRegistryNotReady":
                 raise
             importlib.import_module("django").setup()
@@ -164,16 +165,21 @@ def _import_file(path: Path) -> ModuleType:
 
 def _execute(path: Path, package: str) -> ModuleType:
     """Run a file as a module, registered under its bare name and, if there is a `package`, its dotted name."""
-    names = [path.stem, f"{package}.{path.stem}"] if package else [path.stem]
-    if path.stem == package.partition(".")[0]:
-        del names[0]  # in app/app.py, `app` is the package
-    # Prefer the bare name: it is part of logger names, and of the class names that peers exchange.
+    if not package:
+        names = [path.stem]
+    elif path.stem == package.partition(".")[0]:  # in app/app.py, `app` is the package
+        names = [f"{package}.{path.stem}"]
+    else:
+        names = [path.stem, f"{package}.{path.stem}"]
+    # Only relative imports need the dotted name. Otherwise prefer the bare one: it is part of logger names, and of the
+    # class names that peers exchange.
     relative_imports = re.search(rb"^[ \t]*from +\.", path.read_bytes(), re.MULTILINE)
     module_name = names[-1] if relative_imports else names[0]
     spec = importlib.util.spec_from_file_location(module_name, path)
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
+    # As `import` does, register the module before running it, and take that back if it fails.
     sys.modules.update(dict.fromkeys(names, module))
     if package:
         vars(sys.modules[package]).setdefault(path.stem, module)

@@ -154,7 +154,7 @@ def _supervise(child: RunningCommand, held: Held, ttl: float, signals: SignalQue
     """
     clock = SystemClock()
     stop_requested = False
-    kill_at = float("inf")
+    kill_at = float("inf")  # the last deadline that this loop has given the watchdog
     while (status := child.poll()) is None:
         is_over_time = clock.now() >= end
         kill_at = min(end + GRACE_SECONDS, _lease_deadline(clock.now(), held, ttl))
@@ -164,7 +164,7 @@ def _supervise(child: RunningCommand, held: Held, ttl: float, signals: SignalQue
             why = "time limit exceeded" if is_over_time else held.reason
             why = why or f"not renewed, {held.remaining():.1f} s left"
             child.send(signal.SIGTERM)
-            child.send(signal.SIGCONT)
+            child.send(signal.SIGCONT)  # a suspended command could not handle SIGTERM
             print_error(f"{held.name}: stopping the command: {why}")
         seconds_left = max(0.05, end - clock.now())  # never 0, or the loop would spin after the time limit
         with contextlib.suppress(queue.Empty):

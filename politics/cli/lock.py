@@ -194,7 +194,7 @@ def lock(
             except typer.Exit as exc:  # the command could not be started
                 recorder.exited(exc.exit_code)
                 raise
-            recorder.stopped(time_limit)
+            recorder.stopped(time_limit)  # does nothing if the command exited by itself, and `record` was called
             hold_until(term, acquired_at + (hold or 0.0), signals)
             raise typer.Exit(status)  # a lost lease is reported by the exit code, not by LeadershipLost
 
@@ -213,8 +213,9 @@ class _LockedRun:
         self._quiet = quiet
         self._started = SystemClock().now()
         self._earlier_runs: dict[str, Any] = {}
+        """The start times of earlier runs, from the record that the lock was taken from. `_plan` sets it."""
         self.predecessor: Record | None = None
-        """The record that the lock was taken from. It shows whether the previous holder crashed."""
+        """The record that the lock was taken from. It shows whether the previous holder crashed. `_plan` sets it."""
 
     def acquire(
         self, target: Lock, register: Register, signals: SignalQueue, wait: float | None, store_timeout: float | None
@@ -246,7 +247,8 @@ class _LockedRun:
 
         if wait is None:
             return try_for(None)
-        # The store may get more time than a holder does, so wait for it first.
+        # The store may get more time than a holder does, so wait for it first. If it responds but the lock is held,
+        # `LockHeld` ends that wait, and the holder gets what is left of `wait`.
         with contextlib.suppress(LockHeld):
             return try_for(max(wait, store_timeout or MIN_STORE_WAIT_SECONDS), store_only=True)
         return try_for(max(0.0, wait - self._waited()))
@@ -255,7 +257,10 @@ class _LockedRun:
         return SystemClock().now() - self._started
 
     def _plan(self, view: View) -> dict[str, Any]:
-        """Return the metadata to take the lock with. Raises `Skipped` if this period has had its run."""
+        """Return the metadata to take the lock with. Raises `Skipped` if this period has had its run.
+
+        This is called before each attempt to take the lock, so what it saves last is from the attempt that succeeded.
+        """
         age = ran_within(view.record, self._once_per, wall_ms(), self._waited(), utc_offset)
         if age:
             raise Skipped(f"Skipping {self._name}: a run that started {age} succeeded")
@@ -312,11 +317,11 @@ class InterruptibleWait(WaitStrategy):
         super().__init__()
         self._store_only = store_only
         self._max_outage = max_outage
-        self._state_since = 0.0
+        self._state_since = 0.0  # when `_store_down` last changed
         self._signals = signals
         self._once = once
         self._quiet = quiet
-        self._woken = False
+        self._woken = False  # whether `wake` has queued a wake-up since the last `pause` ended
         self._store_down: bool | None = None  # None before the first attempt
 
     def wake(self) -> None:

@@ -218,7 +218,9 @@ def application_logging(level: LogLevel | None, *, as_json: bool) -> Iterator[No
         as_json: overrides the application's format on the console. Its log files keep theirs.
     """
     default = configure(level or LogLevel.INFO, as_json=as_json)
-    logging.root.removeHandler(default)  # `basicConfig` does nothing if the root logger has a handler
+    # The application's `basicConfig` would do nothing if the root logger had a handler. So while it loads, ours is only
+    # the `lastResort`, which Python uses for records that find no handler.
+    logging.root.removeHandler(default)
     last_resort = logging.lastResort
     logging.lastResort = default
     try:

@@ -32,5 +32,6 @@ def with_option_groups(command: Callable[..., None]) -> Callable[..., None]:
 
     own = [item for item in parameters if item.name not in groups]
     options = [item for group in groups.values() for item in inspect.signature(group).parameters.values()]
+    # typer builds the options from `inspect.signature`, which returns this. `vars` only avoids a type error.
     vars(call)["__signature__"] = inspect.Signature([*own, *options])
     return call

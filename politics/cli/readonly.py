@@ -26,7 +26,9 @@ class _OnceCreated:
         self._missing = _Missing()
 
     def __repr__(self) -> str:
-        return str(vars(adapter_of(self._register))["path"])
+        adapter = adapter_of(self._register)
+        assert isinstance(adapter, SQLiteRegister)  # only its file can be missing
+        return str(adapter.path)
 
     def __getattr__(self, name: str) -> Any:
         current = self._missing if is_missing(self._register) else self._register

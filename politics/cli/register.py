@@ -194,7 +194,7 @@ def run_server(
             if number in stop_signals and not is_stopping:
                 is_stopping = True
                 withdraw()
-                _let_drain(child, signals, stop_signals, stop_delay)
+                _let_drain(child, signals, stop_signals, stop_delay)  # this stop signal is forwarded afterwards
             if number != signal.SIGCHLD:
                 child.send_to_main(number)  # a server signals its own workers
         withdraw()

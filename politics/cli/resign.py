@@ -46,12 +46,13 @@ def resign(
     """
     group = shorten_name(group)
     now = SystemClock().now
-    reported = list[str]()
+    is_outage_shown = False
 
     def report_once(message: str) -> None:
-        if not reported:
+        nonlocal is_outage_shown
+        if not is_outage_shown:
             print_error(message)
-        reported.append(message)
+        is_outage_shown = True
 
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
         leader = ask_to_resign(register, group)

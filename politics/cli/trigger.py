@@ -86,7 +86,7 @@ def _follow(run: TriggeredRun, signals: SignalQueue, wait: float | None) -> int:
             shown_progress = run.progress
             is_outage_shown = False
             print_wrapped(shown_progress)
-        if result:
+        if result is not None:
             return 0
         if now() >= end:
             what = "finished" if run.has_started else "started"

@@ -60,7 +60,7 @@ class Command(WrappedHelp, TyperCommand):
         write_options(self.get_params(ctx), formatter)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        rest = self._parse_with_hints(ctx, [*args])
+        rest = self._parse_with_hints(ctx, [*args])  # a copy, because click's parser consumes the list
         if not ctx.resilient_parsing:  # shell completion
             self._warn_of_repeated_options(ctx, args)
         return rest
@@ -68,7 +68,7 @@ class Command(WrappedHelp, TyperCommand):
     def _warn_of_repeated_options(self, ctx: Any, args: list[str]) -> None:
         """Report options that take one value but got several. Wrapper scripts rely on the last one winning."""
         try:
-            _, _, given = self.make_parser(ctx).parse_args([*args])
+            _, _, given = self.make_parser(ctx).parse_args([*args])  # each option as often as it was given
         except PARSER_CHANGED:
             return
         for param in dict.fromkeys(given):
@@ -82,22 +82,26 @@ class Command(WrappedHelp, TyperCommand):
     def _parse_with_hints(self, ctx: Any, args: list[str]) -> list[str]:
         arguments = [param for param in self.get_params(ctx) if is_argument(param)]
         takes_command = any(str(param.metavar).startswith(DASHES) for param in arguments)
-        if not takes_command:
-            try:
-                return super().parse_args(ctx, args)
-            except Exception as exc:
-                # The parser has no exception class for this error, so only its text identifies it.
-                if "unexpected extra argument" in str(exc):  # e.g. `politics next 0 3 * * *`
-                    exc.message += ". Quote an argument that contains spaces or *."  # type: ignore[attr-defined]
-                raise
+        if takes_command:
+            return self._parse_name_and_command(ctx, args, arguments)
+        try:
+            return super().parse_args(ctx, args)
+        except Exception as exc:
+            # The parser has no exception class for this error, so only its text identifies it.
+            if "unexpected extra argument" in str(exc):  # e.g. `politics next 0 3 * * *`
+                exc.message += ". Quote an argument that contains spaces or *."  # type: ignore[attr-defined]
+            raise
+
+    def _parse_name_and_command(self, ctx: Any, args: list[str], arguments: list[Any]) -> list[str]:
+        """Parse `NAME -- COMMAND`, and explain the dashes in errors. `arguments` are the positional parameters."""
         has_dashes = "--" in args
         end = args.index("--") if has_dashes else len(args)
         before = args[:end]
         after = args[end + 1 :]
         try:
-            # Report NAME as missing instead of taking it from COMMAND.
             if after and is_command(after) and not self._has(ctx, before, arguments[0]):
-                args = before
+                # Without COMMAND, the parser reports NAME as missing instead of taking it from there.
+                return super().parse_args(ctx, [*before])
             return super().parse_args(ctx, [*args])
         except Exception as exc:
             # Duck-typed, as in `_restyle_usage_error`: first a bad option, then a missing argument.

@@ -283,13 +283,19 @@ def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Probl
     if evidence.has_process is False:
         advice = forget_advice(status.scheduler or status.name, retired=status.retired)
         return Problem(Reason.STOPPED, f"No leader: all its processes have stopped. Start one. {advice}")
+    if status.is_held_between_runs and not evidence.has_process:
+        # A standby that we cannot see would take over soon, without waiting for the next tick or the end of a pause.
+        return _slow_handover(status, status.written, now, evidence)
     since = _needs_leader_since(status)
-    if status.is_held_between_runs and not evidence.has_process:  # a standby that we cannot see would take over soon
-        since = status.written
-    elif _waits_for_tick(status) and status.paused:
+    if _waits_for_tick(status) and status.paused:
         return None
     if _waits_for_tick(status) and evidence.has_process:  # it is busy with other jobs, or backs off after a failure
         return _late(status, since) if now - since >= LATE_AFTER_SECONDS else None
+    return _slow_handover(status, since, now, evidence)
+
+
+def _slow_handover(status: LeaseStatus, since: float, now: float, evidence: Evidence) -> Problem | None:
+    """Return the problem with a released lease that has needed a leader from `since` on, if that is too long."""
     allowed_seconds = HANDOVER_SECONDS
     may_back_off = evidence.has_process or status.kind is not JobKind.INTERVAL
     if status.failures.count and may_back_off:

@@ -85,7 +85,7 @@ class Metrics:
         self._lock = threading.Lock()  # guards the counts
         self._last_event_until = 0.0  # the end of our lease according to the events, or 0 if we have none
         self._unrenewed_until = math.inf  # the deadline that the last failed renewal should have extended
-        self._leaderless_since: float | None = self._now()
+        self._leaderless_since: float | None = self._now()  # None while a leader is known
         self._slot_started_at: float | None = None
         self._overdue = False
         self._store_responded = False  # see `STORE_RESPONDED`
@@ -110,8 +110,11 @@ class Metrics:
         """Whether the store has responded, and has not failed since."""
         if self._store_down:
             return False
-        # After a failed renewal, a leader that writes often recovers without ever renewing again.
-        return self._store_responded or self._lease_until(self._report()) > self._unrenewed_until
+        if self._store_responded:
+            return True
+        # After a failed renewal, a leader that writes often recovers without ever renewing again. Those writes have no
+        # event, but they move its deadline.
+        return self._lease_until(self._report()) > self._unrenewed_until
 
     @property
     def stuck(self) -> bool:
@@ -168,6 +171,7 @@ class Metrics:
         return report.lease_until
 
     def _leaderless(self, lease_until: float) -> float:
+        """Return for how many seconds no leader has been known, given the result of `_lease_until`."""
         if lease_until:  # our lease may have expired, although no event has reported it yet
             return max(0.0, self._now() - lease_until)
         since = self._leaderless_since
@@ -181,6 +185,7 @@ class Metrics:
 
     def see(self, event: Event) -> None:
         """Update the metrics from one event."""
+        # Only these events use `lease_until`. It is read outside the lock, because `report` calls into the worker.
         lease_until = 0.0
         if event.kind in NO_KNOWN_LEADER or event.kind is EventKind.RENEWAL_FAILED:
             lease_until = self._lease_until(self._report())
@@ -210,6 +215,7 @@ class Metrics:
             case EventKind.LED:
                 self._set_leader(until=0.0)
             case kind if kind in NO_KNOWN_LEADER:
+                # Keep the time that has already passed, since our lease expired or since an earlier such event.
                 self._leaderless_since = self._now() - self._leaderless(lease_until)
                 self._last_event_until = 0.0
         if event.fence is not None and event.bucket is None:  # buckets have separate fencing tokens

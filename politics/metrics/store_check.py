@@ -48,6 +48,7 @@ class StoreCheck:
             _, names = self._servers.setdefault(id(server), (server, []))
             names.append(name)
         self._identify_at = dict.fromkeys(self._servers, now())
+        """When to ask each server for its identity. Only a response postpones it, so a failure is retried sooner."""
 
     def start(self) -> None:
         """Check in the background until `stop` is set."""

@@ -129,7 +129,8 @@ class Monitor:
         with self._lock.get():
             publisher = publishers.get(id(worker))
             if publisher is None or publisher.life_cycle is not life_cycle:
-                publisher = publishers[id(worker)] = _Publisher(worker, life_cycle, self._shared())
+                publisher = _Publisher(worker, life_cycle, self._shared())
+                publishers[id(worker)] = publisher
         return publisher
 
 
@@ -172,7 +173,9 @@ class _Publisher:
         stores = dict.fromkeys(self._by_lease, store_of(worker))
         self._store_check = StoreCheck(stores, self._by_lease.values(), lambda: life_cycle.refused)
         self._published: Samples = {}
+        """The counters as of the last successful write. The next write adds only the difference."""
         self._changed = False
+        """Whether the counters may differ from `_published`. Events and failed writes set it; `_publish` clears it."""
         self._finished = threading.Event()
         self._thread = threading.Thread(target=self._publish_until_finished, name="politics-metrics", daemon=True)
         self._thread.start()
@@ -204,13 +207,13 @@ class _Publisher:
 
     def _publish_until_finished(self) -> None:
         problems = LogThrottle(log, SystemClock())
-        last = False
+        last = False  # once the life cycle has finished, publish one more time
         while True:
             try:
                 self._publish(last)
                 problems.clear()
             except (OSError, sqlite3.Error) as exc:
-                self._changed = True
+                self._changed = True  # `_publish` has cleared it, but written nothing
                 if problems.due(str(exc)):
                     log.warning(
                         "%s: cannot share metrics through the temporary directory: %s", self.life_cycle.group, exc
@@ -220,10 +223,11 @@ class _Publisher:
             last = self._finished.wait(PUBLISH_SECONDS) or not self.life_cycle.alive
 
     def _publish(self, last: bool) -> None:
+        """Share the gauges and what the counters have gained. The `last` write withdraws the gauges instead."""
         changed = self._changed
         self._changed = False  # before reading the counters, so that a concurrent event is published next time
         counts = self._published
-        if changed:  # there are ten times as many counters as gauges
+        if changed:  # otherwise skip them: there are ten times as many counters as gauges
             samples = (sample for metrics in self._by_lease.values() for sample in metrics.counters())
             counts = {_key(sample): sample.value for sample in samples if sample.value}
         increments = {}

@@ -31,6 +31,7 @@ class CanceledRun:
         self._record = record
         """The last record that was read."""
         self._run = unfinished_run(record)
+        """The id of the canceled run; None if there is none."""
         self.was_asked = self._run is not None
         """Whether this command found a run to stop."""
         if not self.was_asked:
@@ -38,12 +39,16 @@ class CanceledRun:
             self._run = job.run if job else None
         self.exists = self._run is not None
         """Whether it found a run to stop, or a job that has ignored an earlier command."""
-        self.is_out_of_reach = False
-        """Whether the job's leader was replaced after it had stopped responding. The store will never show its end."""
+        self._has_process_exited = False
+        """Whether `has_ended` has seen that the job's process is gone."""
+
+        # What is known about the job's leader. Only `_observe` changes these three.
         self._leader: Record | None = None
         """The last record of the leader that was running the job."""
         self._is_leader_silent = False
-        self._has_process_exited = False
+        """Whether that leader seems to have stopped responding, with the job still running."""
+        self.is_out_of_reach = False
+        """Whether the job's leader was replaced after it had stopped responding. The store will never show its end."""
         self._observe(record)
 
     def has_ended(self) -> bool:
@@ -58,12 +63,13 @@ class CanceledRun:
             return False
         self._observe(record)
         job = self._abandoned_job()
-        if self._is_process_alive() is False:
+        is_known_dead = self._is_process_alive() is False
+        if is_known_dead:
             self._has_process_exited = True
             if job:  # it was killed, which other hosts cannot see
                 remove_order(self._register, self._group, job)
             return True
-        if job or self.is_out_of_reach:
+        if job or self.is_out_of_reach:  # the job may be running without the lease, so the record does not show it
             return False
         return unfinished_run(record) != self._run
 
@@ -84,23 +90,36 @@ class CanceledRun:
     def _observe(self, record: Record) -> None:
         """Track which leader runs the job, and whether it has stopped renewing or was replaced after that."""
         self._record = record
-        if self._abandoned_job():  # its leader has responded after all
+
+        # 1. The leader has reported that it left the job running. So it responds, whatever earlier records suggested.
+        if self._abandoned_job():
             self._is_leader_silent = False
             self.is_out_of_reach = False
-        elif self._leader and self._is_leader_silent and record.holder != self._leader.holder:
+            return
+
+        # 2. A silent leader has lost the lease. Keep `_leader`, even if a successor's record shows the same run.
+        silent_leader = self._leader if self._is_leader_silent else None
+        if silent_leader and record.holder != silent_leader.holder:
             self.is_out_of_reach = True
-        elif self._is_being_run(record):
+            return
+
+        # 3. The holder is running the job. It renews after a third of the lease, so half a lease is overdue.
+        if self._is_being_run(record):
             self._leader = record
             self._is_leader_silent = wall_ms() - record.at_ms > record.ttl_ms / 2
-        else:
-            self._is_leader_silent = False
+            return
+
+        # 4. No leader is running the job: it has ended, or waits for a retry or a new leader.
+        self._is_leader_silent = False
 
     def _is_being_run(self, record: Record) -> bool:
         """Return whether the record's holder has called the job, as opposed to waiting for its retry."""
+        # `unfinished` does not depend on the two times.
         is_in_progress = read_status(self._group, record, written=0.0, now=0.0).unfinished
         return record.state is State.HELD and is_in_progress and unfinished_run(record) == self._run
 
     def _abandoned_job(self) -> AbandonedJob | None:
+        """Return this run's job if the last record says that its leader has left it running."""
         job = read_abandoned(self._record.orders.get(ABANDONED))
         return job if job and job.run == self._run else None
 

@@ -24,6 +24,7 @@ def set_paused(register: Register, name: str, *, paused: bool) -> Iterator[tuple
     jobs = scheduler_jobs(register, name)
     if not jobs:
         yield name, bool(send_commands(register, name, commands).get(PAUSED))
+        return
     errors: dict[str, Exception] = {}
     for job in jobs:
         try:

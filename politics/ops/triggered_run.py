@@ -2,6 +2,12 @@
 
 The lease record shows the progress, but only of the latest run, and the next one may start at any moment. The result
 therefore comes from the run history, which is written slightly later. The record stands in if that write is missing.
+
+Each poll starts in `_check_record`. `_check_slot` or `_check_tick` then finds out which stage the run has reached:
+
+    `_check_pending`    the trigger is stored, and the run has not started
+    `_check_current`    the record shows the run
+    `_check_history`    the run has ended
 """
 
 import math
@@ -71,17 +77,23 @@ class TriggeredRun:
         self._register = register
         self._group = group
         self._id = trigger_id
-        """The trigger's id. For a group without a schedule it is an int: the number of the slot before the run."""
+        """The trigger's id. For a group without a schedule it is an int: the number of the slot before the run.
+
+        If a later trigger replaces ours and one run serves both, `_check_other_tick` switches to that trigger's id.
+        """
         self._backfill = backfill
         self._clock = SystemClock()
         self._triggered_at = self._clock.now()
         self._history_due_at = math.inf
+        """When to stop waiting for the run to appear in the history. The first `_check_history` sets it."""
         self._run: int | None = None
         """The slot number or the tick's `at`, once a record has shown the run."""
         self._earlier_success: int | None = None
+        """The slot's `succeeded` during the run, if a poll has caught that. A success would change it."""
         self._recorded = TriggerResult(UNKNOWN, LOST_RESULT)
         """The result according to the record, if a poll has caught it."""
         self._result: TriggerResult | None = None
+        """The final result. Once it is set, `poll` no longer reads the store."""
 
     def wait(self, timeout: Duration | None = None) -> TriggerResult:
         """Wait until the run has ended, including its retries. A store outage does not end the wait.
@@ -140,40 +152,61 @@ class TriggeredRun:
         if slot.number != self._run:
             return self._check_history()
         if not slot.done:
-            work = ticks.RUNNING
             self._earlier_success = slot.succeeded
-        elif slot.failures.count:
-            work = ticks.FAILED
-        else:  # a slot that was given up or canceled is done too, but records no new success
-            has_old_success = bool(slot.succeeded) and slot.succeeded == self._earlier_success
-            was_interrupted = has_old_success or cancels(record.orders.get(CANCEL), slot.number)
-            work = ticks.INTERRUPTED if was_interrupted else ticks.RAN
+        work = self._work_of(slot, record)
         return self._check_current(record, f"iteration {slot.number}", work, slot.attempts.retry_ms)
 
+    def _work_of(self, slot: slots.Slot, record: Record) -> str:
+        """Return the state of the run's slot in the terms of a tick, which `_check_current` takes."""
+        if not slot.done:
+            return ticks.RUNNING
+        if slot.failures.count:
+            return ticks.FAILED
+        # A slot that was given up or canceled is done too, but records no new success.
+        has_old_success = bool(slot.succeeded) and slot.succeeded == self._earlier_success
+        if has_old_success or cancels(record.orders.get(CANCEL), slot.number):
+            return ticks.INTERRUPTED
+        return ticks.RAN
+
     def _check_tick(self, record: Record, tick: ticks.Tick) -> TriggerResult | None:
+        if self._run is None and self._is_our_tick(tick):
+            self._run = tick.at
+        if tick.at != self._run:
+            return self._check_other_tick(record, tick)
+        label = f"tick {format_instant(tick.term_tick)}"
+        return self._check_current(record, label, tick.work, tick.attempts.retry_ms)
+
+    def _is_our_tick(self, tick: ticks.Tick) -> bool:
+        """Return whether our trigger has started this tick. The id does not prove it, because later ticks keep it."""
         has_our_trigger = tick.trigger == self._id and tick.backfill == self._backfill
         looks_triggered = tick.at % 1000 != 0  # a triggered run is never on a whole second
-        if self._run is None and has_our_trigger and looks_triggered:
-            # Later ticks keep the trigger's id, and ticks of a short interval are not whole seconds either.
-            earlier = self._own_runs()
-            if not earlier or earlier[0].iteration == tick.term_tick:
-                self._run = tick.at
-        if tick.at == self._run:
-            label = f"tick {format_instant(tick.term_tick)}"
-            return self._check_current(record, label, tick.work, tick.attempts.retry_ms)
+        if not has_our_trigger or not looks_triggered:
+            return False
+        # The ticks of a short interval are not on whole seconds either, so the history must not show an earlier run.
+        attempts = self._own_runs()
+        return not attempts or attempts[0].iteration == tick.term_tick
 
-        # The record shows another run, so ours has ended, is still pending, or was lost or replaced.
+    def _check_other_tick(self, record: Record, tick: ticks.Tick) -> TriggerResult | None:
+        """Find out what has become of our trigger, given a record that shows another run."""
         stored_id, stored_backfill = read_tick_trigger(record.orders.get(TRIGGER))
+
+        # 1. Our run has ended: an earlier poll saw it, a later tick has kept its id, or the history has it.
         if self.has_started or tick.trigger == self._id:
             return self._check_history()
         if stored_id != self._id and self._own_runs():
             return self._check_history()
+
+        # 2. The store has lost the trigger.
         if not stored_id:
             return self._unknown(LOST_TRIGGER)
+
+        # 3. The trigger is still pending.
         if stored_id == self._id:
             # `owner` is the length of the scheduler's name, with which the names of its jobs start.
             scheduler = self._group[: tick.owner] if tick.owner < len(self._group) else ""
             return self._check_pending(record, scheduler)
+
+        # 4. Another trigger has replaced ours. Its run serves both, unless one of them is a backfill.
         if self._backfill is not None or stored_backfill is not None:
             self._recorded = TriggerResult(UNKNOWN, REPLACED_TRIGGER)
             return self._check_history()
@@ -211,14 +244,19 @@ class TriggeredRun:
         self.has_started = True
         self._history_due_at = min(self._history_due_at, self._clock.now() + HISTORY_LAG_SECONDS)
         last = next(iter(self._own_runs()), None)
-        is_final = last is not None and self._is_final_attempt(last)
-        if not is_final and self._clock.now() < self._history_due_at:
+        if last and self._is_final_attempt(last):
+            return self._result_of(last)
+        if self._clock.now() < self._history_due_at:
             return None
-        if last and (is_final or self._recorded.outcome == UNKNOWN):
-            self.progress = _describe_ending(last)
-            return TriggerResult(last.outcome, last.error)
+        # The final attempt has not arrived. Use the record's result, or failing that an earlier attempt's.
+        if last and self._recorded.outcome == UNKNOWN:
+            return self._result_of(last)
         self.progress = self._recorded.error or f"The run has ended: {self._recorded.outcome}"
         return self._recorded
+
+    def _result_of(self, attempt: RunRecord) -> TriggerResult:
+        self.progress = _describe_ending(attempt)
+        return TriggerResult(attempt.outcome, attempt.error)
 
     def _is_final_attempt(self, attempt: RunRecord) -> bool:
         """Return whether an attempt has succeeded, was canceled, or has the outcome that the record showed."""
@@ -230,7 +268,8 @@ class TriggeredRun:
         runs = [run for run in history if run.outcome != SKIPPED]
         if isinstance(self._id, int):
             return [run for run in runs if run.iteration == self._run]
-        since_trigger = [run for run in runs if run._trigger == self._id]  # later ticks keep the id
+        # Later ticks keep the id, so our run is the oldest one that has it.
+        since_trigger = [run for run in runs if run._trigger == self._id]
         if not since_trigger:  # an older leader does not store the id
             return [run for run in runs if self._run is not None and run.iteration == self._run]
         oldest = since_trigger[-1]

@@ -83,7 +83,7 @@ def stats(database: DatabaseOption = None, watch: WatchOption = False, as_json: 
     Example: politics jobs stats --watch
     """
     with open_admin(database) as admin:
-        before: dict[str, int] = {}
+        before: dict[str, int] = {}  # how many jobs of each queue had finished at the previous `show`
 
         def show() -> Text | str:
             found = admin.stats()
@@ -131,11 +131,7 @@ def list_(
     """
     states = parse_states(state) or [item for item in JobState if item is not JobState.DONE]
     with open_admin(database) as admin:
-        found = [] if queue else admin.list(None, states, number)
-        for name in dict.fromkeys(queue or ()):
-            if name:
-                warn_if_unknown_queue(admin, name)
-            found = sorted(found + admin.list(name, states, number), key=lambda job: job.id)[:number]
+        found = _jobs_in(admin, queue or [], states, number)
     if as_json:
         out.print(json.dumps([json_row(job) for job in found]))
         return
@@ -143,6 +139,18 @@ def list_(
         out.print(line)
     if len(found) == number:
         out.print(f"there may be more: -n {number * 10}")
+
+
+def _jobs_in(admin: JobAdmin, queues: list[str], states: list[JobState], number: int) -> list[JobDetails]:
+    """Return the `number` oldest jobs across these queues, or across all if there are none."""
+    if not queues:
+        return admin.list(None, states, number)
+    found: list[JobDetails] = []
+    for name in dict.fromkeys(queues):
+        if name:
+            warn_if_unknown_queue(admin, name)
+        found += admin.list(name, states, number)
+    return sorted(found, key=lambda job: job.id)[:number]
 
 
 def _job_lines(found: list[JobDetails]) -> list[Text]:
@@ -196,6 +204,7 @@ def json_row(job: JobDetails) -> dict[str, Any]:
     for name in ("put_at", "began_at", "ended_at"):
         if row[name] is not None:
             row[name] = format_time(row[name])
+    # One column holds a job's progress, and then its result.
     stored = None if job.result is None else to_display_json(job.result)
     if job.state is JobState.DONE:
         return row | {"result": stored, "progress": None}

@@ -103,10 +103,10 @@ def work(
     metrics = None if metrics_port is None else _new_metrics()
     if metrics:
         worker.on_end = lambda result: metrics.see(*result)
-    begin: LifeCycleFactory = functools.partial(worker.begin, foreground=True)
-    healthy: Callable[[], bool] = lambda: worker.running  # noqa: E731
+    begin: LifeCycleFactory
+    healthy: Callable[[], bool]
     with contextlib.ExitStack() as stack:
-        if processes:
+        if processes:  # `worker` never starts here: each child process creates its own
             options = {"target": target, "queues": names, "level": log_level, "as_json": log_json, "path": path}
             command = functools.partial(_child_command, {"grace": grace, **options})
             on_result = worker.on_end if metrics else None
@@ -115,6 +115,9 @@ def work(
             )
             begin = children.begin
             healthy = lambda: children.alive  # noqa: E731
+        else:
+            begin = functools.partial(worker.begin, foreground=True)
+            healthy = lambda: worker.running  # noqa: E731
         if metrics and metrics_port is not None:
             stack.enter_context(serve_metrics(target, [metrics], metrics_host, metrics_port, healthy))
         process([begin])

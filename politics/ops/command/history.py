@@ -49,6 +49,7 @@ class CommandRecorder:
             self._record(INTERRUPTED, self._term.reason or "the lease was not renewed in time")
 
     def _record(self, outcome: str, error: str | None) -> None:
+        """Write the run, unless an earlier call has."""
         if not self._recorded:
             seconds = SystemClock().now() - self._started_at
             self._recorded = True

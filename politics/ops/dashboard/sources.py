@@ -157,7 +157,7 @@ def service_poller(parts: PageParts, stack: contextlib.ExitStack, register: Regi
                 found += map(describe_service, registry.providers(loans=True))
             except MulticastUnavailable as exc:
                 hints.append(f"Services cannot be discovered: {exc}")
-        if found:
+        if found:  # one registry works, so the other's error is not worth showing
             hints = []
         parts.publish("network", {"services": found, "hints": hints}, time.time())
         return POLL_SECONDS
@@ -171,6 +171,7 @@ def job_poller(parts: PageParts, admin: JobAdmin) -> Poller:
     from politics.jobs.validation import error_summary  # imported late: SQLAlchemy is optional
 
     incidents = IncidentLog({"database": MIN_INCIDENT_SECONDS, "dead": 0.0, "paused": 0.0}, minor=("paused",))
+    # The results of the last successful poll. They stay on the page while the database is unreachable.
     queues = list[dict[str, Any]]()
     letters = list[dict[str, Any]]()
 
@@ -185,7 +186,7 @@ def job_poller(parts: PageParts, admin: JobAdmin) -> Poller:
         except ElectionError as exc:
             incidents.update("", {"database": (None, f"The job queues cannot be read: {exc}")}, wall)
         else:
-            incidents.update("", {}, wall)
+            incidents.update("", {}, wall)  # resolves any incident of the database itself
             for entry in found:
                 incidents.update(entry.queue, dict(_queue_problems(entry)), wall)
             queues = [_queue_json(entry, wall) for entry in found]

@@ -66,9 +66,10 @@ def compare(before: Sequence[TimedRead], after: Sequence[TimedRead]) -> Iterator
         first = earlier.get(read.group)
         at = read.record.at_ms / 1000
         renewed = first is not None and first.record.key != read.record.key
-        ahead = max(0.0, at - read.finished)
         if renewed and first is not None and at < first.started:
-            ahead = at - first.started
+            ahead = at - first.started  # negative: it was written after the first read, but stamped before it
+        else:
+            ahead = max(0.0, at - read.finished)  # positive if it was stamped after we had read it
         if read.record.state is State.HELD and (renewed or ahead):
             leader = f"{read.record.host}:{read.record.pid}"
             yield ClockSkew(read.group, leader, ahead, ticks.read_note(read.record.note) is not None)

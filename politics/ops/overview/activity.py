@@ -20,13 +20,13 @@ class Activity:
 
     def __init__(self) -> None:
         self._outcomes: dict[int, str] = {}  # by step
-        self._runs: Sequence[RunRecord] = ()
-        self._periods: list[dict[str, Any]] = []
+        self._runs: Sequence[RunRecord] = ()  # the last history that was added
+        self._periods: list[dict[str, Any]] = []  # `_outcomes` as JSON, rebuilt whenever that changes
         self._outages: deque[dict[str, Any]] = deque(maxlen=MAX_OUTAGES)
 
     def add_runs(self, runs: Sequence[RunRecord], now: float) -> None:
         """Add a run history. It may overlap the previous one."""
-        if runs is self._runs:
+        if runs is self._runs:  # `RecentRuns` returns the same list until the history changes
             return
         self._runs = runs
         first_step = int(now - HOUR) // STEP_SECONDS
@@ -38,14 +38,7 @@ class Activity:
             for step in range(max(begin, first_step), end + 1):
                 known = self._outcomes.get(step, SKIPPED)
                 self._outcomes[step] = max(known, outcome_label(run), key=lambda outcome: SEVERITY.get(outcome, 2))
-        self._periods = []
-        for step, outcome in sorted(self._outcomes.items()):
-            since = step * STEP_SECONDS
-            last = self._periods[-1] if self._periods else None
-            if last and (last["until"], last["outcome"]) == (since, outcome):
-                last["until"] += STEP_SECONDS
-            else:
-                self._periods.append({"since": since, "until": since + STEP_SECONDS, "outcome": outcome})
+        self._periods = _as_periods(self._outcomes)
 
     def set_leaderless(self, since: float | None, now: float) -> None:
         """Start an outage at the time `since`, unless one is open. If `since` is None, end the open outage."""
@@ -58,6 +51,19 @@ class Activity:
     def to_json(self, now: float) -> dict[str, list[dict[str, Any]]]:
         """Serialize the last hour's `runs` and `outages` as periods, oldest first."""
         return {"runs": _in_last_hour(self._periods, now), "outages": _in_last_hour(self._outages, now)}
+
+
+def _as_periods(outcomes: dict[int, str]) -> list[dict[str, Any]]:
+    """Join consecutive steps that have the same outcome into periods, oldest first."""
+    periods: list[dict[str, Any]] = []
+    for step, outcome in sorted(outcomes.items()):
+        since = step * STEP_SECONDS
+        last = periods[-1] if periods else None
+        if last and last["until"] == since and last["outcome"] == outcome:
+            last["until"] += STEP_SECONDS
+        else:
+            periods.append({"since": since, "until": since + STEP_SECONDS, "outcome": outcome})
+    return periods
 
 
 def _in_last_hour(periods: Sequence[dict[str, Any]], now: float) -> list[dict[str, Any]]:

@@ -37,6 +37,8 @@ class GroupChoice:
 class AllGroups:
     """The groups that the store lists, that have a discovered member, or that were seen recently.
 
+    Each poll calls `choose`, reads those groups, and passes their rows to `trim`, which remembers them for the next.
+
     Args:
         register: The store.
         few: If more groups than this are known, unused leases are hidden.
@@ -47,7 +49,8 @@ class AllGroups:
         self._few = few
         self._listing = Listing(register, few)
         self._seen_at: dict[str, float] = {}  # when each group last had a record
-        self._unused: set[str] = set()  # among the last rows
+        self._unused: set[str] = set()
+        """The unused leases among the last poll's rows. If one then loses its record, it was removed on purpose."""
 
     @property
     def hidden_count(self) -> int:
@@ -65,7 +68,8 @@ class AllGroups:
         except StoreUnavailable as exc:
             store_error = str(exc)
         unlisted = {*discovered, *self._seen_at} - self._listing.visible - self._listing.hidden
-        if len(self._listing.visible) + len(unlisted) + self.hidden_count <= self._few:
+        known_count = len(self._listing.visible) + len(unlisted) + self.hidden_count
+        if known_count <= self._few:
             self._listing.show_all()
         latest_first = sorted(unlisted, key=lambda group: (-self._seen_at.get(group, 0.0), group))
         groups = sorted([*self._listing.visible, *latest_first[:MAX_ROWS]])
@@ -95,7 +99,8 @@ class AllGroups:
     def _remember(self, rows: list[Row], now: float) -> None:
         """Remember groups that have a record: some stores cannot list them, and dead members announce nothing."""
         unreachable = {row.group for row in rows if row.store_error}
-        self._unused = {row.group for row in rows if not importance(row)} | (self._unused & unreachable)
+        unused_before_outage = self._unused & unreachable
+        self._unused = {row.group for row in rows if not importance(row)} | unused_before_outage
         for row in rows:
             was_never_read = row.store_error and row.group not in self._seen_at
             if not row.is_unknown and not was_never_read:

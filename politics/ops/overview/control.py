@@ -39,6 +39,7 @@ def send_commands(
         register: The store.
         group: The group name.
         commands: The commands to set, or a function that derives them from the record. A value of None removes one.
+            The function is called again whenever another write to the record comes first.
         scheduled: Reject a group that has no schedule.
 
     Raises:
@@ -128,7 +129,7 @@ def send_trigger(register: Register, group: str, tick: int | None = None) -> str
         CommandRejected: As for `send_commands`, or a backfill would replace another trigger.
     """
     trigger_id = secrets.token_hex(4)
-    sent: str | int = trigger_id
+    sent: str | int = trigger_id  # set by `commands`, whose last call is the one that was written
 
     def commands(record: Record) -> Commands:
         nonlocal sent
@@ -166,7 +167,7 @@ def send_cancel(register: Register, group: str) -> Record:
     Raises:
         CommandRejected: As for `send_commands`, or the group divides its runs among its workers.
     """
-    seen = list[Record]()
+    seen = list[Record]()  # one for each call of `commands`; the last call is the one that was written
 
     def commands(record: Record) -> Commands:
         if has_items(record):

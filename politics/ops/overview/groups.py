@@ -85,6 +85,7 @@ class GroupPoller:
         self._reader = RowReader(where, asks_leaders=asks_leaders)
         self._roster = RosterReader(register)
         self._snapshot = PollCache(register)
+        """The reads of the current or last poll. Each `poll` starts with a new one."""
         self.omissions = Omissions()
         """What the last poll has left out."""
         self.recent_runs = RecentRuns(register)
@@ -188,6 +189,7 @@ class GroupPoller:
         """Return the groups' rows with their processes, and the names of the schedulers that use another store."""
         self._snapshot.fetch(groups)
         rows = [self._reader.read(self._snapshot, group, live.members.get(group, [])) for group in groups]
+        # The roster costs more requests, so it is read only if a job needs it.
         schedulers = live.discovered_schedulers_here()
         if any(row.scheduler for row in rows):
             try:

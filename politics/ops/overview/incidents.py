@@ -95,6 +95,7 @@ class IncidentLog:
     past: deque[Incident] = field(default_factory=lambda: deque(maxlen=MAX_INCIDENTS))
     """The latest resolved incident of each group and kind, oldest first."""
     _first_poll: float | None = None
+    """The `now` of the first `update`. All updates from one poll have the same `now`."""
 
     def update(self, about: str, problems: Problems, now: float, *, expected: Collection[str] = ()) -> None:
         """Record the current problems of a group or queue, and resolve its other incidents.
@@ -104,6 +105,8 @@ class IncidentLog:
         if self._first_poll is None:
             self._first_poll = now
         before = self.ongoing.pop(about, {})
+
+        # 1. Continue or open an incident for each problem. One that the first poll did not find has just started.
         for kind, (since, text) in problems.items():
             if since is None and now != self._first_poll:
                 since = now
@@ -111,8 +114,12 @@ class IncidentLog:
             incident.text = text
             incident.minor = kind in self.minor or kind in expected
             self.ongoing.setdefault(about, {})[kind] = incident
+
+        # 2. Resolve the others. Minor and brief ones are not kept.
         for kind, resolved in before.items():
-            if kind not in problems and not resolved.minor and now - resolved.seen >= self.kinds[kind]:
+            if kind in problems or resolved.minor:
+                continue
+            if now - resolved.seen >= self.kinds[kind]:
                 resolved.until = now
                 resolved.text = _without_advice(resolved)
                 self._add_resolved(resolved)

@@ -28,8 +28,8 @@ class Listing:
         self._register = register
         self._few = few
         self._groups: set[str] = set()
-        self._hidden_versions: dict[str, Any] = {}
-        self._expires_at = 0.0
+        self._hidden_versions: dict[str, Any] = {}  # the version of each hidden lease's cell when it was hidden
+        self._expires_at = 0.0  # until then, `refresh` keeps the last listing
 
     @property
     def visible(self) -> set[str]:
@@ -61,13 +61,14 @@ class Listing:
         started = clock.now()
         if started < self._expires_at:
             return True
-        self._groups = set()
+        self._groups = set()  # stays empty if one of the requests below fails
         all_names = self._register.names()
         if all_names is None:
             return False
         names = {name for name in all_names if not is_failure_record(name)}
         is_large = len(names) > self._few
 
+        # Only the versions of hidden leases are compared. All other records are read, and may then be hidden too.
         self._keep_hidden_if_unchanged(names - discovered)
         records = _read_existing(snapshot, names - self.hidden)
         if is_large:

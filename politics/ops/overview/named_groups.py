@@ -36,19 +36,22 @@ class NamedGroups:
         self.names = [*map(check_name, names)]
         self._register = register
         self._strict = strict
-        self._jobs: dict[str, list[str]] = {}
+        self._jobs: dict[str, list[str]] = {}  # by scheduler; read again every `LIST_JOBS_SECONDS`
         self._jobs_read_at: dict[str, float] = {}
-        self._under: dict[str, set[str]] = {}  # by prefix, without the jobs of a scheduler of that name
+        self._under: dict[str, set[str]] = {}
+        """The groups under each name, apart from its `_jobs`. They are looked up once, and only if `strict`."""
         self.coverage: list[str] = []
         """For each name with groups under it that may have been left out, a sentence that says what is covered."""
 
     def choose(self, snapshot: PollCache, live: LiveProcesses) -> list[str]:
         """Return the names, with each scheduler replaced by its jobs, and each prefix by its groups."""
         snapshot.fetch(self.names)
+        # 1. A name without a record may be a scheduler's.
         with contextlib.suppress(StoreUnavailable):  # the rows report it
             for name in self.names:
                 if _has_no_record(snapshot, name) and self._is_job_list_due(name):
                     self._read_jobs(name, snapshot, live)
+        # 2. A name may also be a prefix. `_find_under` relies on the jobs from step 1.
         for name in self.names:
             if self._strict and name not in self._under:
                 try:

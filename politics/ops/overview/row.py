@@ -138,6 +138,7 @@ class Row:
         return next(filter(None, found), None)
 
     def _evidence(self, lease: LeaseStatus) -> Evidence:
+        """Return what is known besides the record of `lease`, which is the group's own or a shard's."""
         obstacles = [(peer, _obstacle(peer, lease)) for peer in self.members or self.processes]
         evidence = Evidence(
             cannot_lead={Process(peer.host, peer.pid): reason for peer, reason in obstacles if reason},
@@ -151,15 +152,18 @@ class Row:
             elsewhere=self.elsewhere,
             orphaned=self.orphaned,
         )
-        if self.members and lease.is_held_between_runs and not distinct_stores(self.members):
-            # No member has reached a store, so a free lease is a problem. Older releases show this in no other way.
-            return replace(evidence, required=True)
-        # A scheduler's processes may lack this job, so they do not keep it in use.
-        if self.members or (self.processes and not is_unused(self.lease, self.now, evidence)):
+        if self.members:
+            no_member_has_a_store = not distinct_stores(self.members)
+            if no_member_has_a_store and lease.is_held_between_runs:
+                # A free lease is then a problem. Older releases show in no other way that they cannot lead.
+                return replace(evidence, required=True)
+            return replace(evidence, has_process=True)
+        # A scheduler's processes may lack this job, so they count only if it is in use without them.
+        if self.processes and not is_unused(lease, self.now, evidence):
             return replace(evidence, has_process=True)
         if self.stopped:
             return replace(evidence, has_process=False)
-        return evidence
+        return evidence  # `has_process` stays None: a process may exist that was not discovered
 
 
 def _obstacle(peer: Peer, lease: LeaseStatus) -> Reason | None:
@@ -204,11 +208,23 @@ def importance(row: Row) -> int:
         return _SUSPECT
     has_unfinished_feed = row.items is not None and row.items.is_feed and row.items.total != row.items.done
     if lease.has_runs or has_unfinished_feed:
-        next_tick = lease.due if lease.kind is JobKind.SCHEDULE else None
-        overdue = row.now - max(lease.written, next_tick or 0.0)
-        if row.members or overdue < DAY:
-            return _SUSPECT
-        return _IN_USE if overdue < WEEK else _UNUSED
+        return _importance_of_idle_job(row)
+    return _importance_of_free_lease(row)
+
+
+def _importance_of_idle_job(row: Row) -> int:
+    """Rank a job or an unfinished feed that has no leader, by how long it has needed one."""
+    lease = row.lease
+    next_tick = lease.due if lease.kind is JobKind.SCHEDULE else None
+    overdue = row.now - max(lease.written, next_tick or 0.0)
+    if row.members or overdue < DAY:
+        return _SUSPECT
+    return _IN_USE if overdue < WEEK else _UNUSED
+
+
+def _importance_of_free_lease(row: Row) -> int:
+    """Rank any other lease that has no leader, such as a lock."""
+    lease = row.lease
     # A released lease stays visible for as long as it was held: days for a service, but only a moment for a per-payment
     # lock, of which there may be thousands an hour. An abandoned lease stays for at least a day.
     held = lease.written - lease.fence / 1000 if lease.fence else 0.0  # the token approximates the election time

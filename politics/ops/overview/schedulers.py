@@ -26,12 +26,16 @@ def with_processes(rows: Sequence[Row], processes: Mapping[str, Sequence[Peer]],
     """
     names = {row.scheduler for row in rows if row.scheduler} | processes.keys()
     rows = [_with_scheduler(row, names) for row in rows]
+
+    # Decide for each scheduler whether its processes announce themselves, and if so, whether none is left.
     jobs: dict[str, list[Row]] = {}
     for row in rows:
         if row.scheduler:
             jobs.setdefault(row.scheduler, []).append(row)
     announced = {name for name, its_jobs in jobs.items() if _last_writer_announces(its_jobs)}
     stopped = {name for name in announced if not processes.get(name) and not _is_any_running(jobs[name])}
+
+    # `_with_orphaned` reads the `processes` that `_with_liveness` sets.
     rows = [_with_liveness(row, processes.get(row.scheduler, ()), stopped, sees_workers=sees_workers) for row in rows]
     return [_with_orphaned(row) if row.scheduler in announced else row for row in rows]
 

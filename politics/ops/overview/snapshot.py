@@ -29,9 +29,10 @@ class PollCache:
         self.now = wall_ms() / 1000
         """The Unix time before the first read. After thousands of reads, healthy leases would look expired."""
         self.cells: dict[str, Cell | None] = {}
+        """The keys that were read. A key without a cell is None, and one that could not be read is absent."""
         self._identities: dict[int, str] = {}
         self._errors: dict[int, str] = {}
-        """The error of each failed server."""
+        """The error of each failed server. Servers are keyed by `id`, because a custom register may be unhashable."""
         self.responded_at = -math.inf
         """When a server last responded, on `SystemClock`."""
 

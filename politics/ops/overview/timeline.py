@@ -44,10 +44,11 @@ class Leadership:
         since: When the process was elected.
         ttl: The lease duration in seconds.
         renewed_at: The last observed renewal.
-        written: The same renewal on the leader's clock.
+        written: The same renewal before clamping, to recognize the next one; -1 before the first.
         until: When the leadership ended; None while it lasts.
         end: `SILENT`, `HANDED_OVER`, `RELEASED` or `UNSEEN`; empty while it lasts.
-        over: Whether the end is final: the process handed over, or another has been elected.
+        over: Whether the end is final: the process handed over, or another has been elected. Until then a
+            `SILENT` end is provisional, and `refresh` takes it back if the process renews after all.
         terms: The number of observed terms.
     """
 
@@ -87,11 +88,12 @@ class GroupHistory:
         self.leaderships: deque[Leadership] = deque(maxlen=MAX_LEADERSHIPS)
         self._incidents = incidents
         self._activity = Activity()
-        self._row = first
+        self._row = first  # from the last successful poll, if there has been one
         self._polled_at: float | None = None  # the last successful poll
         self._stale = False  # whether the last poll failed
         self._outage_started = -math.inf  # when the store last became unreachable
-        self._had_leader = False
+        # The state of `_follow_first_wait`.
+        self._had_leader = False  # whether any poll has found a record that a leader wrote
         self._waiting_since = math.inf  # when workers began to wait for the first election
 
     @property
@@ -106,16 +108,21 @@ class GroupHistory:
         if self._stale:  # keep the last known state
             self._row = replace(self._row, members=row.members) if self._polled_at else row
             return
+
+        # 1. Update the leaderships. This needs `_row` and `_polled_at` of the previous poll, so they change after it.
         self._follow_leader(row, now)
         self._row = row
         self._polled_at = now
         while len(self.leaderships) > 1 and (self.leaderships[0].until or now) < now - HOUR:
             self.leaderships.popleft()
+
+        # 2. Update the incidents, runs and outages.
         if Reason.STOPPED in row.reasons:
             self._incidents.drop(self.group, Reason.LEADERLESS)
         problems = {problem.reason.value: (problem.since, problem.text) for problem in row.problems}
         self._activity.add_runs(row.runs, now)
-        if self._follow_first_wait(row, now):
+        awaits_first_leader = self._follow_first_wait(row, now)
+        if awaits_first_leader:
             self._incidents.update(self.group, problems, now, expected=(Reason.NEWBORN, Reason.SHARDS))
             self._activity.set_leaderless(None, now)
         else:
@@ -137,12 +144,13 @@ class GroupHistory:
         return now - self._waiting_since < max(lease.ttl for lease in leases) + FIRST_ELECTION_SECONDS
 
     def _follow_leader(self, row: Row, now: float) -> None:
+        """Record an election, a renewal or a release, and then whether the leader has fallen silent."""
         lease = row.lease
         last = self._last
         if lease.holder:
-            if last is None or last.fence != lease.fence:
+            if last is None or last.fence != lease.fence:  # a new term
                 last = self._record_election(lease, now)
-            if last.written != lease.written:
+            if last.written != lease.written:  # a renewal, or the election itself
                 last.written = lease.written
                 last.renewed_at = self._clamp(lease.written, now)
         elif lease.state is LeaseState.OPEN and last and not last.over:
@@ -181,7 +189,7 @@ class GroupHistory:
 
     def _record_failover(self, last: Leadership, successor: str, since: float) -> None:
         """Add the incident of a missed renewal. Blame the store if it went down before the leader fell silent."""
-        before = self._row.lease
+        before = self._row.lease  # from the previous poll, which still showed the old term
         during = ""
         if before.unfinished:
             during = " during a run" if before.iteration is None else f" during iteration {before.iteration}"

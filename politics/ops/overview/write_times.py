@@ -26,12 +26,13 @@ class WriteTimes:
         """Return a record that was read at the Unix time `now`, with `at_ms` on the same clock."""
         now_ms = round(now * 1000)
         last = self._last.get(name)
-        written_ms = record.at_ms
-        if last and last.stamp_ms == record.at_ms:
+        if last and last.stamp_ms == record.at_ms:  # unchanged, so keep the earlier estimate
             written_ms = last.written_ms
         elif last and record.at_ms < last.read_ms - MAX_WRITE_DELAY_MS:
-            written_ms = now_ms
-        written_ms = min(written_ms, now_ms)
+            written_ms = now_ms  # written since the last read but stamped before it: the writer's clock is behind
+        else:
+            written_ms = record.at_ms
+        written_ms = min(written_ms, now_ms)  # the writer's clock may be ahead
         self._last[name] = _Sighting(record.at_ms, written_ms, now_ms)
         return record if written_ms == record.at_ms else replace(record, at_ms=written_ms)
 
