@@ -25,7 +25,7 @@ from typing import Any, TypeVar
 from election.clock import uptime
 from election.errors import StoreUnavailable
 from election.runtime.forks import ProcessLocal
-from election.stores.failed_logins import LoginGate, LoginRejected
+from election.stores.failed_logins import LoginBackingOff, LoginGate, LoginRejected
 
 log = logging.getLogger("election")
 
@@ -165,7 +165,7 @@ class LoginSource:
         call = self._call(REUSE_SECONDS)
         self._wait_for_login(call)
 
-        # 2. Log in. After a rejection, try once more if the provider then has a different login.
+        # 2. Log in. After a rejection, try once more if the provider then has a login that this call has not tried.
         for is_retry in (False, True):
             wait_seconds = SHARED_LOGIN_SECONDS if call.done.is_set() else SHARED_FALLBACK_SECONDS
             try:
@@ -173,13 +173,14 @@ class LoginSource:
             except LoginRejected as rejected:
                 rejection = str(rejected)
                 rejected_login = rejected.login
+                was_tried = not isinstance(rejected, LoginBackingOff)
             else:
                 self._has_logged_in = True
                 return connection
             if is_retry:
                 break
             next_login = self._login_after(rejected_login)
-            if next_login == rejected_login:
+            if was_tried and next_login == rejected_login:
                 break
 
         # 3. Give up. Raise outside of the `except` block, because the driver's error may hold the password.

@@ -68,6 +68,10 @@ class LoginRejected(Exception):
         self.login = login
 
 
+class LoginBackingOff(LoginRejected):
+    """`login` was not sent, because of an earlier rejection. The server may accept it by now."""
+
+
 @dataclass(frozen=True)
 class _Rejection:
     login: object
@@ -102,11 +106,11 @@ class LoginGate:
             last = self._rejection
             if last:
                 rejected_while_waiting = last is not rejection_on_arrival
-                was_just_rejected = rejected_while_waiting and last.login == login_on_arrival
-                # `is`, not `==`: a token that the provider has returned again does not back off.
-                is_backing_off = last.login is login and uptime() < last.retry_at
-                if was_just_rejected or is_backing_off:
+                if rejected_while_waiting and last.login == login_on_arrival:
                     raise LoginRejected(last.message, last.login)
+                # `is`, not `==`: a token that the provider has returned again does not back off.
+                if last.login is login and uptime() < last.retry_at:
+                    raise LoginBackingOff(last.message, last.login)
             try:
                 connection = connect(login)
             except LoginRejected as rejected:

@@ -181,6 +181,16 @@ def test_rejected_token_is_resent_at_once_if_the_provider_returns_it_again(sourc
     assert source.connect(stub.open).password == FIRST_TOKEN
 
 
+def test_token_that_is_backing_off_is_sent_once_the_provider_confirms_it(source: LoginSource, stub: Stub) -> None:
+    stub.issued = ConnectionError()
+    stub.accepted = "another"
+    failure(source, stub)
+    stub.issued = FIRST_TOKEN
+    stub.accepted = FIRST_TOKEN
+    assert source.connect(stub.open).password == FIRST_TOKEN
+    assert stub.failed_logins == 1
+
+
 def test_token_that_one_server_rejects_is_still_sent_to_another(source: LoginSource, stub: Stub) -> None:
     stub.issued = ConnectionError()
     stub.accepted = "another"
