@@ -23,6 +23,9 @@ from election.durations import Duration
 log = logging.getLogger("discovery")
 _IDLE_TIMEOUT_SECONDS = 10.0  # an idle background thread exits after this long
 _THREAD_RETRY_SECONDS = 1.0  # retry interval when a thread cannot be started
+# The two values of `_sweeper_wakes` that are not times. A deadline wakes the thread only if it is earlier.
+_ALREADY_AWAKE = -inf  # no deadline is earlier
+_NOT_SCHEDULED = inf  # there is no thread, or it has no deadline: every deadline is earlier
 
 
 class TupleSpace:
@@ -56,9 +59,7 @@ class TupleSpace:
         self._notifier = _Notifier(self)  # entered before the lock, so that it exits after the lock is released
         self._wake = threading.Condition(self._lock)
         self._sweeper: threading.Thread | None = None  # the background thread; it clears this when it exits
-        # When that thread runs next. Only an earlier deadline has to wake it, so this is -inf while it is awake, and
-        # inf while there is no thread or it has no deadline.
-        self._sweeper_wakes = inf
+        self._sweeper_wakes = _NOT_SCHEDULED  # when that thread runs next
         self._sweeper_missing = False  # the thread is needed but could not be started
         self._renewals = ThreadPool(self._call_renewer)
 
@@ -367,7 +368,7 @@ class TupleSpace:
                     return
                 self._sweeper = sweeper
                 self._sweeper_missing = False
-            self._sweeper_wakes = -inf
+            self._sweeper_wakes = _ALREADY_AWAKE
             self._wake.notify()
 
     def _run_sweeper(self) -> None:
@@ -396,9 +397,9 @@ class TupleSpace:
                 has_work = wakes != inf or was_woken or needs_renewer_thread
                 if self._state.closed or not has_work:
                     self._sweeper = None
-                    self._sweeper_wakes = inf
+                    self._sweeper_wakes = _NOT_SCHEDULED
                     return
-                self._sweeper_wakes = -inf
+                self._sweeper_wakes = _ALREADY_AWAKE
 
 
 def _check_limit(limit: int | None) -> None:
@@ -423,11 +424,16 @@ class _Notifier:
     def __exit__(self, *exc: object) -> None:
         space = self._space
         state = self._space._state
-        # Most operations leave nothing to deliver and no earlier deadline, and need not take the lock again. But if it
-        # is held, another thread may have emptied these lists and still be delivering our changes, so wait for it.
-        may_have_work = state.answered or state.failed or state.events or state.due_renewals or space._lock.locked()
-        if not may_have_work and state.deadlines.next >= space._sweeper_wakes:
-            return
+
+        # 1. Skip the lock if there is nothing to do, as after most operations. Empty lists prove that only while the
+        #    lock is free: its holder may have emptied them, and still be delivering our changes.
+        has_pending_work = state.answered or state.failed or state.events or state.due_renewals
+        if not has_pending_work and not space._lock.locked():
+            sweeper_wakes_in_time = state.deadlines.next >= space._sweeper_wakes
+            if sweeper_wakes_in_time:
+                return
+
+        # 2. Take the pending work, deliver the events, and wake the background thread if it would be late.
         with space._lock:
             answered, state.answered = state.answered, []
             failed, state.failed = state.failed, []
@@ -435,7 +441,9 @@ class _Notifier:
                 space._deliver()
             if state.due_renewals or state.deadlines.next < space._sweeper_wakes:
                 space._wake_sweeper()
-        for request in answered:  # without the lock, because this runs the users' callbacks
+
+        # 3. Notify without the lock, because this runs the users' callbacks.
+        for request in answered:
             request._notify_done()
         for stream, error in failed:
             log.warning("%r is closed: %s", stream, error)

@@ -164,23 +164,28 @@ class DatabaseServer(abc.ABC):
             pool.permits.release()
 
     def _take_live_connection(self, idle: deque[tuple[Connection, float]]) -> Connection | None:
-        """Take a live connection from `idle`, if there is one."""
-        with contextlib.suppress(IndexError):  # `idle` is empty. Checking first would race with other threads.
-            while True:
+        """Take a live connection from `idle`, if there is one. Drop the dead ones that come before it."""
+        with contextlib.suppress(IndexError):  # another thread may take the last one just before our `pop`
+            while idle:
                 connection, since = idle.pop()
                 driver: Any = connection.connection.driver_connection
                 if time.monotonic() - since < PROBE_AFTER_IDLE_SECONDS:
                     return connection
                 try:
-                    if not is_readable(self._socket_of(driver)):  # readable means closed by the server
+                    closed_by_server = is_readable(self._socket_of(driver))
+                    if not closed_by_server:
                         self._probe(driver, PROBE_TIMEOUT_SECONDS)
-                        return connection
                 except (self.errors, OSError):
                     self._close(idle)  # the others use the same route and have been idle even longer
+                    _drop(connection)
+                    continue
                 except BaseException:
                     _drop(connection)
                     raise
-                _drop(connection)
+                if closed_by_server:
+                    _drop(connection)
+                    continue
+                return connection
         return None
 
     def _close(self, idle: deque[tuple[Connection, float]]) -> None:

@@ -245,19 +245,26 @@ class SharedLifeCycle(TokenLifeCycle):
             raise
 
     def _run_bucket(self, item: ItemTerm) -> RunResult:
-        """Run the job, and finish with its outcome. If it does not stop, the supervisor calls `finish` in its place."""
+        """Run the job for one bucket, and report its outcome."""
         term = self._term(item)
         finish = functools.partial(self._finish_bucket, item, term)
         limits = Limits(time_limit=self._bucket_limit, on_abandon=finish, release=self._consumer.close)
         return finish(self._bucket_executor.run(term, limits))
 
     def _finish_bucket(self, item: ItemTerm, term: Term, outcome: Outcome) -> RunResult:
-        """Report the end of a bucket in the log, and to the leader."""
+        """Log the end of a bucket, and record its outcome for the leader.
+
+        Normally the work thread calls this once, and its next `take` sends the report. If the job does not stop, there
+        are up to two calls:
+
+        1. The supervisor abandons the job, and calls this on another thread with `outcome.still_running` set.
+        2. If the job ever returns, the work thread calls this with `Ending.ABANDONED`, which is only logged.
+        """
         retry = self._bucket_worker.on_error == "retry"
         done = is_done(outcome.ending, retry, reruns_left=not term.takeover)  # attempts are not counted per bucket
         plan = "" if done else "it will be reassigned"
         self._bucket_executor.report_end(term, outcome, done=done, plan=plan)
-        if outcome.ending is Ending.ABANDONED:  # the leader was told at the time
+        if outcome.ending is Ending.ABANDONED:  # the first call has dealt with the leader
             return RunResult(done)
         if outcome.is_failure:
             # Older leaders ignore this, whereas they would reject a new outcome.
@@ -269,9 +276,13 @@ class SharedLifeCycle(TokenLifeCycle):
         else:
             self._consumer.end(item, ItemOutcome.INTERRUPTED)
         if outcome.still_running:
-            self._consumer.ask_to_stop(outcome.reason)
-            self._consumer.take()  # sends the report, which the work thread cannot
+            self._send_last_report(outcome.reason)
         return RunResult(done, outcome.is_failure, fatal=outcome.fatal or self._bucket_executor.hook_exit)
+
+    def _send_last_report(self, stop_reason: str) -> None:
+        """Stop taking buckets, and send the recorded outcomes to the leader in place of the stuck work thread."""
+        self._consumer.ask_to_stop(stop_reason)
+        self._consumer.take()  # after `ask_to_stop`, this only reports, and takes no bucket
 
     def _after_abandon(self, lease: Stoppable, reason: StopReason) -> None:
         """Stop the worker, also in the background: its only work thread is stuck, and cannot take another bucket."""

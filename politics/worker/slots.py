@@ -277,20 +277,23 @@ def learn(known: Slot | None, view: View, me: str, length: float) -> Slot | None
     return merge(known, seen)
 
 
-def may_be_lost(known: bool, view: View, policy: LeasePolicy, now: float) -> bool:
+def may_be_lost(knows_earlier_slot: bool, view: View, policy: LeasePolicy, now: float) -> bool:
     """Return whether a leader may have started an unknown slot, and then been lost together with its record.
 
-    This requires an empty or vacant key, and either an earlier `known` slot or a candidate that had to wait because the
+    This requires an empty or vacant key, and a candidate that either knows an earlier slot or had to wait because the
     store could not vouch for its memory. Otherwise there has never been a leader.
 
     A new leader only checks this for its first slot. If the store was unreachable for several slots before it lost the
     record, a later slot may reuse a number that the lost leader started. That slot is not marked as a takeover.
     """
-    if view.record is not None and view.record.state is not State.VACANT:
+    if view.record is None:
+        return knows_earlier_slot
+    if view.record.state is not State.VACANT:
         return False
-    # Had the store vouched for its memory, the candidate would have taken the vacant record earlier than this.
-    waited = view.record is not None and now > view.free_at(policy) - policy.poll
-    return waited or known
+    # Had the store vouched for its memory, the candidate would have taken the vacant record before `free_at`.
+    # One poll is a margin: the candidate calls this first, and then reads the clock again to see if the wait is over.
+    waited = now > view.free_at(policy) - policy.poll
+    return waited or knows_earlier_slot
 
 
 def next_turn(
