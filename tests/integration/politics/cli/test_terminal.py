@@ -48,7 +48,7 @@ def test_doctor_wraps_between_words(store: str, columns: int, rows: int) -> None
     assert "checking the store" in spinner
     assert all(len(line) <= columns or " " not in line.strip() for line in lines)  # a long path stays whole
     assert all(line.startswith("        ") and line[8] != " " for line in below if line.strip())
-    assert "CLOCK_" in fine
+    assert "suitable" in fine
     assert any(line.strip() for line in below) or columns > 80
 
 
