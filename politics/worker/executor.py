@@ -180,7 +180,7 @@ def _describe_attempt(term: Term) -> str:
     if term.attempt > 1:
         return f", attempt {term.attempt}"
     if term.takeover:
-        return ", with term.takeover set"
+        return ", which may have been started before"
     return ""
 
 
