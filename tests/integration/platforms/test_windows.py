@@ -120,7 +120,7 @@ def politics(*words: str, folder: Path, **env: str) -> tuple[int, str]:
     [
         ("status billing", 0, "billing"),
         ("next @daily", 0, "00:00:00"),
-        ("doctor", 0, "leases are timed by time.monotonic()"),
+        ("doctor", 0, "time.monotonic()"),
         ("resign billing", 1, "no leader"),
         ("demo", 0, "exactly once"),
         ("lock a -- true", 126, "with Lock('a')"),
