@@ -270,9 +270,10 @@ def test_hung_provider_costs_no_short_lease(account: Account, opened: Opened) ->
 def test_refused_command_makes_at_most_two_failed_logins(account: Account, command: str, status: int) -> None:
     with_password = account.url.replace(f"{account.user}@", f"{account.user}:wrong@").partition("&")[0]
     with_tokens = account.url.replace(":password", ":wrong_token")
+    no_mdns = {"POLITICS_INTERFACES": "203.0.113.1"}  # `status` would list other tests' workers, and exit with 0
     for url, expected in [(with_password, 1), (with_tokens, 2)]:
         before = account.failed_logins()
-        assert politics(*command.split(), "--store", url).status == status
+        assert politics(*command.split(), "--store", url, **no_mdns).status == status
         assert account.failed_logins() - before == expected
 
 

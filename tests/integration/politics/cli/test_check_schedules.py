@@ -192,7 +192,8 @@ def test_a_pending_retry_is_the_next_run_until_it_is_canceled(old_store: str, ki
         assert not re.search(r" in \d+ min ", screen())
 
 
-def test_trigger_does_not_report_an_idle_job_as_leaderless(old_store: str) -> None:
+def test_trigger_does_not_report_an_idle_job_as_leaderless(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("politics.ops.triggered_run.USUAL_START_SECONDS", -1.0)  # the wait is long enough to report
     with shop(old_store):
         until(lambda: "tick" in row(old_store, "shop/bill"), "the start")
     run = Group("shop/bill", store=old_store).trigger()

@@ -211,7 +211,7 @@ def test_one_line_says_what_follows_from_a_new_store(
     test.store.restart()
     TokenWorker(group="shop", **options).start(lambda: None)
     test.clock.advance(30)
-    (line,) = lines_with(info_log, "new to this job")
+    (line,) = lines_with(info_log, "first start on this store")
     assert consequence in line
 
 
@@ -222,7 +222,7 @@ def test_jobs_of_a_scheduler_share_that_line(test: Rehearsal, info_log: pytest.L
         jobs.every(5, name=name)(lambda: None)
     jobs.start()
     test.clock.advance(30)
-    assert len(lines_with(info_log, "new to this job")) == 1
+    assert len(lines_with(info_log, "first start on this store")) == 1
 
 
 def has_doubt(store: Register, waited: float = 0.0) -> bool:
