@@ -334,7 +334,7 @@ def decode(name: str, data: bytes) -> Record:
                 fields = None
     if not isinstance(fields, dict) or fields.pop("v", None) != FORMAT:
         raise BadRecord(f"The value stored for {name!r} is not a lease: {data[:40]!r}{FORGET_ADVICE}")
-    # Each known field is popped, so `fields` ends up with only those of a newer release.
+    # Each known field is popped, so `fields` ends up with only a newer release's fields.
     known = {key: fields.pop(key) for key in _FIELD_TYPES if key in fields}
     invalid = _invalid_fields(known)
     if invalid:

@@ -273,7 +273,7 @@ class Beacon:
         return f"<Beacon on {where}, {state}>"
 
     def _requery_while(self, is_waiting: Callable[[], bool]) -> None:
-        """Call this after `browse` to make up for lost replies. `is_waiting` runs on the beacon's thread."""
+        """Call this after `browse` to recover from lost replies. `is_waiting` runs on the beacon's thread."""
         self._on_loop(lambda engine: engine.requery_while(is_waiting))
 
     def _add(self, local: LocalAnnouncement) -> Announcement:

@@ -300,7 +300,7 @@ class Board:
         if eager and self._hints is None:
             self._hints = store.watch(ROSTER, self._wake.set)
 
-        # 1. Read the versions of all keys of interest at once, and the sheets only if necessary.
+        # 1. Read the versions of all relevant keys in one request, and the sheets only if necessary.
         watched = reader.watched() if due else {}
         names = [ROSTER, sheet_key(writer.id), *map(pulse_key, watched)]
         roster_version, sheet_version, *pulses = store.versions(names)

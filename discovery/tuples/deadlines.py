@@ -23,7 +23,7 @@ class Deadlines(Generic[T]):
         self._latest: dict[T, int] = {}  # item -> sequence number of its current heap entry
         self._heap: list[tuple[float, int, T]] = []  # (deadline, sequence number, item)
         self._count = 0
-        self.next = inf  # no item is due before this time, which may be that of a stale entry
+        self.next = inf  # no item is due before this time, which may come from a stale entry
 
     def set(self, item: T, when: float) -> None:
         """Set or replace the item's deadline; infinity means none."""

@@ -85,7 +85,7 @@ class LoginGate:
     """Decides whether a provider's login is sent to one server. Thread-safe.
 
     Each call of a provider yields a new login object, even for the same token. So a token that the provider has
-    returned again is sent at once, and only one that is left over from an earlier call has to wait.
+    returned again is sent immediately, and only one that is left over from an earlier call has to wait.
     """
 
     def __init__(self) -> None:

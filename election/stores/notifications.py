@@ -115,7 +115,7 @@ class _ListenerThread:
     def __init__(self, connect: Callable[[], HintStream]) -> None:
         self.forked = fork_detector()
         self.stop = threading.Event()
-        """Set for good by `end`. A later watch gets a new `_ListenerThread`."""
+        """Set permanently by `end`. A later watch gets a new `_ListenerThread`."""
         self.live = False
         """Whether the current stream has yielded its first item, and has not ended."""
         self._connect = connect

@@ -194,7 +194,7 @@ def lock(
             except typer.Exit as exc:  # the command could not be started
                 recorder.exited(exc.exit_code)
                 raise
-            recorder.stopped(time_limit)  # does nothing if the command exited by itself, and `record` was called
+            recorder.stopped(time_limit)  # does nothing if the command exited on its own, and `record` was called
             hold_until(term, acquired_at + (hold or 0.0), signals)
             raise typer.Exit(status)  # a lost lease is reported by the exit code, not by LeadershipLost
 

@@ -235,7 +235,7 @@ def application_logging(level: LogLevel | None, *, as_json: bool) -> Iterator[No
 
 @contextlib.contextmanager
 def _json_from_the_first_record(default: logging.Handler) -> Iterator[None]:
-    """Switch the console to JSON before each record is made, since an import may set up logging and log at once."""
+    """Switch the console to JSON before each record is made, since an import may set up logging and then log."""
     make_record = logging.getLogRecordFactory()
     is_loading = True
 

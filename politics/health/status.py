@@ -169,7 +169,7 @@ class LeaseStatus:
 
     @property
     def hook_error(self) -> str:
-        """The last failure, if it is that of `on_elected` and not of the job, e.g. `on_elected raised OSError`."""
+        """The last failure, if it is from `on_elected` and not from the job, e.g. `on_elected raised OSError`."""
         if self.failures.error.startswith("on_elected raised "):
             return self.failures.error
         return ""

@@ -478,7 +478,7 @@ def _deferring_signals() -> Iterator[None]:
 
     def defer(number: int, _frame: FrameType | None) -> None:
         received.append(number)
-        restore()  # so that a second signal takes effect at once
+        restore()  # so that a second signal takes effect immediately
 
     def restore() -> None:
         for number, handler in handlers.items():

@@ -259,7 +259,7 @@ class Queue:
                 seconds = backoff(failures, random.random(), first=0.1, longest=5.0)
 
             # 2. Give up at the timeout.
-            if contended == 1:  # try once more at once, even after the timeout
+            if contended == 1:  # retry immediately, even after the timeout
                 continue
             if self._now() >= end:
                 return None

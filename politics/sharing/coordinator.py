@@ -91,7 +91,7 @@ class Coordinator:
         self._lock = new_lock()  # guards the table; never held while blocking
         self._recording = new_lock()  # serializes writes of the record
         self._changes = 0  # the sequence number of the table's latest change
-        self._recorded = 0  # that of the latest change in the record
+        self._recorded = 0  # the number of the latest change in the record
         self._draining = False  # no new assignments
         self._closed = False  # no responses at all
         self._wakeup = threading.Event()
@@ -376,7 +376,7 @@ class SessionStream(Stream):
     A broken connection may only be a network failure, with the consumer still working, so the session lasts until it
     expires. It ends early only on a clean close, which the OS also performs for a process that dies.
 
-    `join_arguments` are those of `Coordinator.join`.
+    `join_arguments` are passed to `Coordinator.join`.
     """
 
     def __init__(self, coordinator: Coordinator, *join_arguments: Any) -> None:

@@ -264,7 +264,7 @@ class SharedLifeCycle(TokenLifeCycle):
         done = is_done(outcome.ending, retry, reruns_left=not term.takeover)  # attempts are not counted per bucket
         plan = "" if done else "it will be reassigned"
         self._bucket_executor.report_end(term, outcome, done=done, plan=plan)
-        if outcome.ending is Ending.ABANDONED:  # the first call has dealt with the leader
+        if outcome.ending is Ending.ABANDONED:  # the first call has handled the leader's side
             return RunResult(done)
         if outcome.is_failure:
             # Older leaders ignore this, whereas they would reject a new outcome.

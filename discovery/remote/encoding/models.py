@@ -98,7 +98,7 @@ def _type_checks(cls: Any) -> dict[str, Any]:
     """
     # A constraint such as `max_length` applies to a validator's input, so its output need not satisfy it.
     checks_constraints = not _has_validator_methods(cls)
-    config = {**_config_of(cls), "defer_build": False}  # we need each adapter's schema at once
+    config = {**_config_of(cls), "defer_build": False}  # we need each adapter's schema immediately
     pydantic = sys.modules["pydantic"]
     adapters = {}
     for name, field in _declared(cls).items():

@@ -54,7 +54,7 @@ class _Attempt:
     access: ClusterAccess | None = None
     error: StoreUnavailable | None = None
     credential: Credential = field(default_factory=Credential)
-    """The newest credential. An attempt starts with that of the previous one, and keeps it if it fails."""
+    """The newest credential. An attempt starts with the previous attempt's, and keeps it if it fails."""
     reuse_until: float = 0.0
     """When a finished attempt is replaced, whether it succeeded or failed. `Login.reject` brings this forward."""
     rejected: bool = False

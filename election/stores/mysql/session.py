@@ -100,7 +100,7 @@ class MySQLSession:
                 found.append((cursor.rowcount, cursor.fetchall()))
         except (pymysql.MySQLError, OSError) as exc:
             raise self._unavailable(exc) from exc
-        # The first `nextset` has skipped the result of START TRANSACTION. The last result is that of COMMIT.
+        # The first `nextset` has skipped the result of START TRANSACTION. The last result is COMMIT's.
         return found[:-1]
 
     def close(self) -> None:
