@@ -17,7 +17,7 @@ from tests.bench import sized
 from tests.bench.election import Row, memcached
 from tests.support.processes import ROOT
 
-SIZES = sized((10, 50, 200), (2,))
+SIZES = sized((10, 50, 100), (2,))
 MACHINES, SERVICES = sized((1000, 10), (3, 2))
 TTL = sized(10.0, 1.0)
 SETTLE_SECONDS, MEASURE_SECONDS = sized((20.0, 20.0), (0.2, 0.2))
