@@ -1,6 +1,6 @@
 """Discovery on zeroconf against the last release with its own mDNS code: latency, CPU and memory.
 
-Set BENCH_MDNS_WORKERS (default `50,200`) and BENCH_MDNS_SECONDS (default 20) for a shorter run.
+Set BENCH_MDNS_WORKERS (default `50,100`) and BENCH_MDNS_SECONDS (default 20) for a shorter run.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from tests.released import unpack
 from tests.support.processes import ROOT
 
 BASELINE = "5d01fb4"
-WORKER_COUNTS = [int(count) for count in os.environ.get("BENCH_MDNS_WORKERS", sized("50,200", "2")).split(",")]
+WORKER_COUNTS = [int(count) for count in os.environ.get("BENCH_MDNS_WORKERS", sized("50,100", "2")).split(",")]
 SECONDS = float(os.environ.get("BENCH_MDNS_SECONDS", sized("20", "2")))
 """How long workers settle, and then how long their CPU time is measured."""
 REGISTRATIONS = sized(20, 1)
