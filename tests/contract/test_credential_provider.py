@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import redis
 
 from discovery import Registry
 from election import Lock, Register, StoreUnavailable, look
@@ -169,6 +170,15 @@ def test_sentinels_keep_their_own_password(
         options = f"sentinel_password=theirs&timeout={SOON:g}&{account.option}"
         url = f"redis+sentinel://{account.user}@{sentinel.address}/mymaster?{options}"
         assert_follows_a_rotation(opened(url), account)
+
+
+@pytest.mark.xdist_group("replicated-redis")
+def test_refused_check_logs_in_to_a_sentinel_once(server_of: Callable[[str], ReplicatedRedis]) -> None:
+    with Sentinel(server_of("replicated-redis").port, "requirepass theirs") as sentinel:
+        url = f"redis+sentinel://{sentinel.address}/mymaster?sentinel_password=wrong&timeout={SOON:g}"
+        assert politics("status", "--check", "mailer", "--store", url).status == 2
+        with redis.Redis.from_url(f"redis://:theirs@{sentinel.address}") as client:
+            assert sum(int(entry["count"]) for entry in client.acl_log()) == 1
 
 
 @on("postgresql")

@@ -3,6 +3,7 @@
 redis-py's `Sentinel` sticks to the first Sentinel that responds, which may be cut off with a deposed master.
 """
 
+import functools
 import random
 from collections.abc import Sequence
 from typing import Any
@@ -10,6 +11,7 @@ from typing import Any
 from redis import exceptions
 
 from election.errors import StoreUnavailable
+from election.stores.failed_logins import connect_unless_refused
 from election.stores.redis.connection import ERRORS, format_address, new_connection, translate_error, unavailable
 
 Address = tuple[str, int]
@@ -42,8 +44,9 @@ class Sentinels:
         errors: dict[Address, StoreUnavailable] = {}
         # The order is random, so that a Sentinel with stale information is not asked first every time.
         for sentinel in random.sample(self._addresses, len(self._addresses)):
+            ask = functools.partial(self._ask, sentinel, settings)
             try:
-                self._master = master = self._ask(sentinel, settings)
+                self._master = master = connect_unless_refused(f"{format_address(*sentinel)}/{self._name}", ask)
             except StoreUnavailable as exc:
                 errors[sentinel] = exc
             else:
