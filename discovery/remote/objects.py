@@ -150,6 +150,8 @@ class ObjectTable:
                 object_id = self._put(target, secrets.token_urlsafe(16))
                 self._lent[object_id] = 0.0  # `_touch` sets the expiry time
             self._touch(object_id, keep)
+        if table is not self:
+            table.reset_idle_timer(object_id, keep)
         return table.address(object_id, near)
 
     def alias(self, target: Any) -> Address:
@@ -195,10 +197,10 @@ class ObjectTable:
                 raise _no_such_object(object_id)
             return self._objects[object_id]
 
-    def reset_idle_timer(self, object_id: str) -> None:
-        """Count one use of an object, if it is lent."""
+    def reset_idle_timer(self, object_id: str, keep: float = 0.0) -> None:
+        """Count one use of an object, if it is lent, and keep it for at least `keep` seconds."""
         with self._lock:
-            self._touch(object_id, 0.0)
+            self._touch(object_id, keep)
 
     def expired_class(self, object_id: str) -> str | None:
         """Return the class name of the object that had this ID, or None unless it expired while idle."""

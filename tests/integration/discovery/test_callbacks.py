@@ -63,3 +63,16 @@ def test_callback_can_be_kept(keep, is_served):
         address = send(listener, server)
         clock.advance(10**8)
         assert notify(address) == "heard"
+
+
+def test_keep_applies_to_an_object_that_another_server_has_lent():
+    clock = FakeClock()
+    listener = Listener()
+    with Server("127.0.0.1", clock=clock.now) as first, Server("127.0.0.1", clock=clock.now) as second:
+        first.lend(listener)
+        address = str(second.lend(listener, keep=3600))
+        clock.advance(3599)
+        assert notify(address) == "heard"
+        clock.advance(601)
+        with pytest.raises(NoSuchObject):
+            notify(address)
