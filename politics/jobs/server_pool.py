@@ -83,7 +83,7 @@ class DatabaseServer(abc.ABC):
         )
         dbapi: Any = self._engine.dialect.loaded_dbapi
         self.errors: type[Exception] = dbapi.Error
-        self._deadline = threading.local()  # has the attribute `until` inside `connect_deadline`
+        self._deadline = threading.local()  # `connect_deadline` sets its attribute `until`
 
     @property
     def dialect(self) -> Dialect:
@@ -134,11 +134,12 @@ class DatabaseServer(abc.ABC):
 
         Only connecting is cut short. A statement that has been sent may take effect, so it keeps its full timeout.
         """
+        outer = getattr(self._deadline, "until", math.inf)  # blocks nest if `on_dead` calls `claim`
         self._deadline.until = time.monotonic() + seconds
         try:
             yield
         finally:
-            del self._deadline.until
+            self._deadline.until = outer
 
     def _remaining(self, most: float) -> float:
         """Return the seconds until this thread's `connect_deadline`, if it has one, but no more than `most`."""

@@ -104,6 +104,20 @@ with Queue({url!r}, {queue.name!r}, 0.3).claim(): os.kill(os.getpid(), 9)"""
     assert f":{worker.popen.pid}\n" in caplog.text
 
 
+def test_on_dead_may_claim_from_inside_a_claim(make: Make, url: str) -> None:
+    claimed_by_hook = []
+    queue = make(lease=0.3, retries=0, on_dead=lambda letter: claimed_by_hook.append(queue.claim(0)))
+    queue.put("poison")
+    code = f"""
+import os
+from politics.jobs import Queue
+with Queue({url!r}, {queue.name!r}, 0.3).claim(): os.kill(os.getpid(), 9)"""
+    with python(code) as worker:
+        worker.result()
+    until(lambda: queue.claim(0) or claimed_by_hook, "the end of the hold")
+    assert claimed_by_hook == [None]
+
+
 def test_flush_yields_each_existing_job_once(make: Make) -> None:
     queue, seen = make(backoff=0.0), list[int]()
     queue.put_many([1, 2, 3])
