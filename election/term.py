@@ -134,10 +134,8 @@ class LeaseTerm:
         """Why `lost` is set; empty while it is not."""
         if self._forked():
             return "this process is a fork of the leader"
-        if self._end_reason:
-            return self._end_reason
         if not self.valid:
-            return expired(self._lease)
+            return self._end_reason
         return self._stop_reason
 
     def check(self) -> None:

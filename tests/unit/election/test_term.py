@@ -235,6 +235,14 @@ def test_ask_to_stop_keeps_the_first_reason_and_keeps_renewing(world: World) -> 
     assert term.reason == "shutting down"
 
 
+def test_first_reason_stays_when_the_lease_then_expires(world: World) -> None:
+    term = world.leader()
+    term.ask_to_stop("shutting down")
+    world.clock.advance(10)
+    assert term.reason == "shutting down"
+    assert not term.valid
+
+
 def test_ask_to_stop_without_a_reason(world: World) -> None:
     term = world.leader()
     term.ask_to_stop("")
