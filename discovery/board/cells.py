@@ -85,7 +85,7 @@ def read_roster(data: bytes) -> Roster:
                 if re.fullmatch(PROCESS_ID_PATTERN, process_id)
             },
         )
-    except (ValueError, TypeError, AttributeError, RecursionError):
+    except (ValueError, TypeError, AttributeError, OverflowError, RecursionError):
         return Roster("", {})
 
 

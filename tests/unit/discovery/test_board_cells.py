@@ -15,6 +15,10 @@ def test_roster_keeps_only_valid_process_ids():
     assert read_roster(written.encode()) == Roster("epoch", {"a" * 16: 3})
 
 
+def test_roster_with_an_infinite_revision_is_read_as_empty():
+    assert read_roster(b'["epoch", {"aaaaaaaaaaaaaaaa": 1e999}]') == Roster("", {})
+
+
 def test_full_roster_is_rejected():
     with pytest.raises(BadAnnouncement, match="no room"):
         Roster("epoch", {f"{number:016x}": 1 for number in range(MAX_CELL_BYTES // 16)}).encode()
