@@ -116,10 +116,10 @@ class RemoteSpace:
             except CannotTravel:
                 if wanted > 1:
                     size = max(1, wanted // _PAGE_SHRINK_FACTOR)
-                elif skip:
+                elif wanted == 1 and skip:
                     size = 0  # a page of 0 skips one tuple
                 else:
-                    raise
+                    raise  # if even a page of 0 fails, it is the template that cannot be sent
                 continue
             tuples, cursor = _parse_page(page, after)
             found += tuples

@@ -106,6 +106,8 @@ def test_unserializable_templates_and_tuples_are_rejected(ring: RemoteSpace) -> 
             ring.read(template, 0)
     with pytest.raises(CannotTravel, match="object"):
         ring.write((object(),))
+    with pytest.raises(CannotTravel, match="object"):
+        ring.read_all((object(),), skip=True)
 
 
 def test_errors_match_those_of_a_local_space(ring: RemoteSpace) -> None:
