@@ -32,12 +32,12 @@ class CheckedPosition(int):
     def decode(cls, note: Mapping[str, Any]) -> Any:
         """Return the position stored in `note`: an instance of this class if it has checksums, else the raw value."""
         at = note.get(POSITION_KEY)
-        checksum = note.get(CHECKSUM_KEY)
-        next_checksum = note.get(NEXT_CHECKSUM_KEY)
-        has_checksum = type(checksum or next_checksum) is int
+        checksum = _int_or_none(note.get(CHECKSUM_KEY))
+        next_checksum = _int_or_none(note.get(NEXT_CHECKSUM_KEY))
+        has_checksum = checksum is not None or next_checksum is not None
         if type(at) is not int or not has_checksum:
             return at
-        return cls(at, _int_or_none(checksum), _int_or_none(next_checksum))
+        return cls(at, checksum, next_checksum)
 
     @staticmethod
     def encode(position: Any) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 import bz2
 import codecs
 import gzip
+import json
 import lzma
 import os
 import re
@@ -18,7 +19,8 @@ from discovery.errors import CannotTravel
 from politics import lines
 from politics.sharing.feeds import partial_line
 from politics.sharing.feeds.encoding import JoinedLines, pack, pack_buffered
-from politics.sharing.feeds.textfile import BLOCK_BYTES
+from politics.sharing.feeds.position import CheckedPosition
+from politics.sharing.feeds.textfile import BLOCK_BYTES, FileChanged
 from tests.support.processes import python
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
@@ -256,3 +258,14 @@ def test_rescan_restarts_at_the_end_and_after_rotation(path: Path) -> None:
     assert [next(found) for _ in range(3)] == [(["one", "two"], 8), (["three"], 14), (["one", "two"], 8)]
     path.write_text("new\n")
     assert next(each for each in found if each and each[0] != ["three"]) == (["new"], 4)
+
+
+def test_stored_position_after_an_empty_line_keeps_its_checksum(path: Path) -> None:
+    path.write_text("first\n\nthird\n")
+    _, position = next(iter(lines(path, per_item=2).begin(None)))
+    note = json.loads(json.dumps(CheckedPosition.encode(position)))
+    stored = CheckedPosition.decode(note)
+    assert read_items(path, stored) == [["third"]]
+    path.write_text("second\nthird\n")  # another line ends at the same offset
+    with pytest.raises(FileChanged):
+        read_items(path, stored)
