@@ -217,9 +217,7 @@ class Job:
         if self._settled and error is None:
             return False
         if self._settled and self._on is None:
-            log.warning(
-                "%r raised an error after it was completed or released; its state is unchanged", self, exc_info=error
-            )
+            self._log_late_error(error)
             return handled
         if self._on is not None and is_open(self._on):
             return False  # let the error roll back the transaction that completed the job
@@ -233,10 +231,19 @@ class Job:
             else:
                 self.release()
         except (StoreUnavailable, JobLost) as problem:
-            log.warning("%r finished, but its outcome could not be recorded, so it may run again: %s", self, problem)
+            if self._on is not None and isinstance(problem, JobLost):  # as when the transaction has committed
+                self._log_late_error(error)
+            else:
+                message = "%r finished, but its outcome could not be recorded, so it may run again: %s"
+                log.warning(message, self, problem, exc_info=error)
         finally:
             self._mark_settled()
         return handled
+
+    def _log_late_error(self, error: BaseException | None) -> None:
+        log.warning(
+            "%r raised an error after it was completed or released; its state is unchanged", self, exc_info=error
+        )
 
     def _fail(self, error: BaseException) -> None:
         text = sanitize_error("".join(traceback.format_exception(error)))

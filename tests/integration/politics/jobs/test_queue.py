@@ -326,6 +326,19 @@ def test_error_after_complete_rolls_back_the_enclosing_transaction(
     assert taken(queue).id == number
 
 
+def test_error_after_the_transaction_has_committed_is_logged(
+    queue: Queue, connect: Callable[[], Connection], caplog: pytest.LogCaptureFixture
+) -> None:
+    number = queue.put("x")
+    with taken(queue) as job:
+        with connect() as connection, connection.begin():
+            job.complete(on=connection)
+        raise ValueError("the receipt was not sent")
+    assert row(queue, number).state == JobState.DONE
+    assert "the receipt was not sent" in caplog.text
+    assert "run again" not in caplog.text
+
+
 def test_lost_job_rolls_back_its_side_effects(queue: Queue, connect: Callable[[], Connection]) -> None:
     queue.put("x")
     job = taken(queue)
