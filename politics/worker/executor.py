@@ -82,7 +82,7 @@ class WorkExecutor:
     ) -> None:
         self.group = group
         self.hook_exit: BaseException | None = None
-        """The first fatal error from `on_event`, which `emit` keeps here instead of raising it.
+        """The first fatal error from `on_event`, which `emit` keeps here instead of raising it (except `SLOT_OVERDUE`).
 
         The caller stops the worker with it once the attempt is recorded, or every restart would repeat that attempt.
         """
@@ -169,7 +169,9 @@ class WorkExecutor:
         try:
             return emit_event(self._on_event, event)
         except BaseException as fatal:
-            if kind is EventKind.SLOT_OVERDUE:  # the job may never return
+            if kind is EventKind.SLOT_OVERDUE:
+                # `hook_exit` is read only once the job has ended, and an overdue job may never end. This event comes
+                # from the overseer's thread, where an error stops the worker.
                 raise
             self.hook_exit = self.hook_exit or fatal
             return event.fields

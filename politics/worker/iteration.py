@@ -128,10 +128,13 @@ class IterationRunner:
             self._executor.report_start(term)
             self._finish(lease, assignment, term, "", outcome)
         elif outcome.ending is not Ending.INTERRUPTED and self._agenda.unit == "slot":
-            # A tick is due by the clock. A slot is never due while its only worker keeps restarting, so report it now.
+            # No run is due, but count the hook's failure anyway. A slot's remaining time counts from when a process
+            # reads it, so a lone worker that keeps restarting would never reach the next slot and record a failure.
+            # A tick needs no such help: it becomes due by the wall clock, and the branch above then records it.
             self.record(lease, self._agenda.retry(assignment, outcome.summary, Cause.EXIT))
 
     def _begin(self, lease: LeaseTerm, assignment: Assignment) -> None:
+        """Report the skips of an assignment that has been recorded, and make it the agenda's current one."""
         self._report_skipped(lease, assignment.skipped)
         self._agenda.begin(assignment)
 
@@ -147,22 +150,24 @@ class IterationRunner:
             self._executor.report_end(term, outcome, done=self._last_result.done)
             mark_ended(lease)
             return self._last_result._replace(settled=False)
-        # 1. Decide what to record.
+        # 1. Decide whether the iteration is over, and what to record. After an interruption there is nothing to record.
         done = is_done(outcome.ending, self._retry, reruns_left=assignment.attempt < MAX_CRASHES)
-        ended, plan = self._decide(assignment, outcome, hook_error, done=done)
+        to_record, plan = self._decide(assignment, outcome, hook_error, done=done)
         # 2. Emit the event and log the end.
-        is_retried = not done or (ended is not None and ended.retry_pending)
-        self._executor.report_end(term, outcome, done=done, plan=plan, attempt=term.attempt, final=not is_retried)
-        # 3. Record it. An operator who has canceled the run must not take its end for the end of the job.
+        runs_again = not done or (to_record is not None and to_record.retry_pending)
+        self._executor.report_end(term, outcome, done=done, plan=plan, attempt=term.attempt, final=not runs_again)
+        # 3. If a canceled job has not stopped, say so in the record first, or `politics cancel` would report that it
+        # has. That order needs a write to carry it, so the unchanged `assignment` is recorded once more.
         if outcome.still_running and outcome.ending is Ending.CANCELED:
             assert assignment.run_id is not None
             mark_still_running(lease, assignment.run_id, lambda: self.record(lease, assignment))
+        # 4. Record the end of the run.
         settled = False
-        if ended:
-            is_recorded = self.record(lease, ended)
+        if to_record:
+            is_recorded = self.record(lease, to_record)
             settled = is_recorded and done
             if settled:
-                self._begin(lease, ended)  # reports the ticks that the run has overrun
+                self._begin(lease, to_record)  # starts no run; it reports the ticks that this one has overrun
         self._last_result = RunResult(done, outcome.is_failure, settled)
         return self._last_result._replace(fatal=outcome.fatal or self._executor.hook_exit)
 

@@ -13,7 +13,8 @@ class Preference:
         self._standing = Standing(priority)
         self._clock = clock
         self._bid_fence: int | None = None
-        """The term of the last bid. It limits bids to one per term, because a full record would drop them forever."""
+        """The fencing token of the term in which we last bid. We bid once per term: a leader whose record is full drops
+        the bid, and we would otherwise write it again on every poll."""
 
     # While standing by.
 
@@ -59,8 +60,12 @@ class Preference:
         self._standing = self._standing.after_run(failures)
 
     def end_term(self, lease: LeaseTerm, *, again: bool) -> bool:
-        """Before the release, bid for the next term if this worker will campaign `again`. Return whether it did."""
-        if self._standing.priority and lease.reason:  # e.g. `politics resign`, which an immediate bid would undo
+        """Before the release, bid for the next term if this worker will campaign `again`. Return whether it did.
+
+        A term that was asked to stop or was lost has a `reason`. The worker then counts as absent and does not bid,
+        because an immediate bid would undo a `politics resign`.
+        """
+        if self._standing.priority and lease.reason:
             self._standing = self._standing.after_absence()
         elif again and self._standing.rank > read_bid(lease.orders, lease.fence):
             lease.add_order(BID, [self._standing.rank, lease.fence])

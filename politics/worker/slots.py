@@ -133,7 +133,7 @@ class Slot:
 
     @property
     def retry_at(self) -> float:
-        """When the pending retry is due; infinite if there is none."""
+        """When the pending retry is due; infinite if there is none. A slot's `retry_ms` counts back from its end."""
         if not self.attempts.retry_ms:
             return math.inf
         return self.ends - self.attempts.retry_ms / 1000
@@ -280,8 +280,10 @@ def learn(known: Slot | None, view: View, me: str, length: float) -> Slot | None
 def may_be_lost(knows_earlier_slot: bool, view: View, policy: LeasePolicy, now: float) -> bool:
     """Return whether a leader may have started an unknown slot, and then been lost together with its record.
 
-    This requires an empty or vacant key, and a candidate that either knows an earlier slot or had to wait because the
-    store could not vouch for its memory. Otherwise there has never been a leader.
+    This requires an empty or vacant key, and one of two signs. Without either, there has never been a leader.
+
+    - The candidate knows an earlier slot, so there was a record and it is gone.
+    - The candidate has waited out the vacant record. It does that only if the store cannot rule out a loss of data.
 
     A new leader only checks this for its first slot. If the store was unreachable for several slots before it lost the
     record, a later slot may reuse a number that the lost leader started. That slot is not marked as a takeover.
@@ -290,8 +292,8 @@ def may_be_lost(knows_earlier_slot: bool, view: View, policy: LeasePolicy, now: 
         return knows_earlier_slot
     if view.record.state is not State.VACANT:
         return False
-    # Had the store vouched for its memory, the candidate would have taken the vacant record before `free_at`.
-    # One poll is a margin: the candidate calls this first, and then reads the clock again to see if the wait is over.
+    # The candidate calls this just before it checks whether `free_at` has passed, and the wait may end in between.
+    # So the last poll interval before `free_at` already counts as having waited.
     waited = now > view.free_at(policy) - policy.poll
     return waited or knows_earlier_slot
 

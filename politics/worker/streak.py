@@ -30,9 +30,11 @@ class FailureStreak:
         self._counted_at = -math.inf
         """When the count last grew. Failures within `MIN_FAILURE_GAP_SECONDS` of that only replace the error."""
         self._recovers_at = math.inf
-        """From when `_failures` no longer count. `start` sets it, and `fail` and `inherit` make it infinite again."""
+        """From when `_failures` no longer count. It is finite only if the job has started and has not failed since:
+        `start` sets it, and `fail` and `inherit` make it infinite again."""
         self._has_read_record = False
-        """Whether `_failures` is a known count, from a record or from `fail`, so that a higher one is news."""
+        """Whether `inherit` or `fail` has set `_failures`. Only then does a higher count in a record mean that the job
+        has just failed elsewhere."""
 
     def inherit(self, record: Record | None) -> None:
         """Continue the count of the previous holder. If the store has lost its record, keep what is known."""

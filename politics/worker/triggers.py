@@ -5,10 +5,12 @@ to the next leader.
 
 - `"3f9a01c2"`: run a scheduled job now. The leader records this id with the run, so that it runs only once.
 - `["3f9a01c2", 1767236400000]`: the same, with this `term.tick`. This is a backfill.
-- `41`: start the slot after slot 41 now. Slot numbers only grow, so it needs no id.
+- `41`: start the slot after slot 41 now. It needs no id, because it no longer applies once slot 42 has started.
 
-`cancel` names its run: the slot number, or the tick's `at`. It is never removed, so no later run may get that number.
-Ticks follow the clock. Slots are numbered with `number_after_cancel`, since a lock erases the slot but keeps commands.
+`cancel` names its run: the slot number, or the tick's `at`. The command stays in the record, so a later run with the
+same number would be canceled too. Ticks follow the clock, so they do not repeat. Slot numbers can, in one case: a lock
+with the group's name erases the slot but keeps the commands, and the numbering restarts at 1. `number_after_cancel`
+therefore moves a new slot past the canceled number.
 """
 
 from typing import NamedTuple

@@ -63,8 +63,9 @@ def add_unfinished_run(runs: Sequence[RunRecord], record: Record) -> list[RunRec
         iteration = tick.term_tick
 
     in_term = [run for run in runs if (run.fence, run.pid) == (record.fence, record.pid) and called_the_job(run)]
-    is_recorded = any(run.iteration == iteration and not _is_earlier_call(run, attempts, tick) for run in in_term)
-    if is_recorded:
+    in_iteration = [run for run in in_term if run.iteration == iteration]
+    entries_for_this_call = [run for run in in_iteration if not _is_earlier_call(run, attempts, tick)]
+    if entries_for_this_call:
         return list(runs)
 
     previous = in_term[0] if in_term else None
@@ -87,12 +88,15 @@ def add_unfinished_run(runs: Sequence[RunRecord], record: Record) -> list[RunRec
 
 
 def _is_earlier_call(run: RunRecord, attempts: Attempts, tick: ticks.Tick | None) -> bool:
-    """Return whether `run` preceded the run that a record shows, although both have the same term and iteration.
+    """Return whether the entry `run` is an earlier call of the job than the one that the lease record shows.
 
-    A term repeats an iteration only under `Retry` or as a backfill. In other cases the attempt numbers are not
-    compared, because the record may already count the next attempt.
+    Both have the same term and iteration. A term calls the job again for an iteration only under `Retry` or as a
+    backfill. `attempts` and `tick` come from the lease record.
     """
+    # Compare attempt numbers only under `Retry`. With `on_error="retry"`, a leader whose job fails raises the number
+    # in the record for its successor, so the numbers can differ for the same call.
     was_retried = attempts.retries > 0 and run.attempt != attempts.number
+    # For a backfill, `tick.at` is when the backfill began, not the tick that it repeats.
     was_backfilled = tick is not None and tick.backfill is not None and to_unix_ms(run.started) < tick.at
     return was_retried or was_backfilled
 
@@ -124,7 +128,8 @@ def _estimate_start_ms(record: Record, previous: RunRecord | None) -> int:
         slot = _read_slot(record)
         previous_number = previous.iteration or 0
         if slot and slot.number > previous_number:
-            # The span from the previous run to the end of this slot consists of equal slots, and this is the last.
+            # The slot length is not in the record, so divide the time from the previous run's start to this slot's end.
+            # If that run was slot 5 and this is slot 7, the span covers slots 5, 6 and 7, and 7 starts 2/3 of the way.
             span_ms = slot.ends * 1000 - previous_ms
             earlier_slots = slot.number - previous_number
             lower_bounds.append(previous_ms + round(span_ms * earlier_slots / (earlier_slots + 1)))

@@ -74,7 +74,7 @@ class RunRecord:
     count: int | None = 1
     group: str = ""
     _trigger: str = field(default="", repr=False, compare=False)
-    """The id of the last trigger that had started. The oldest run with an id is the one that it requested."""
+    """The id of the last trigger that had started. Later runs repeat it, so the oldest is the triggered run itself."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the run as `politics history --json` prints it."""
@@ -117,7 +117,7 @@ def add_run(runs: Sequence[RunRecord], run: RunRecord) -> list[RunRecord]:
     # 2. A run replaces an earlier version of itself. A skip is added once, and absorbs the series that it continues.
     others = [other for other in runs if not _is_same(other, run)]
     if run.outcome == SKIPPED:
-        is_recorded = len(others) < len(runs)
+        is_recorded = any(_is_same(stored, run) for stored in runs)
         if is_recorded:
             return list(runs)
         if others and (others[0].outcome, others[0].error) == (SKIPPED, run.error):
@@ -151,12 +151,16 @@ def _index_for(run: RunRecord, runs: Sequence[RunRecord]) -> int:
 
 
 def _is_same(stored: RunRecord, run: RunRecord) -> bool:
+    """Return whether the entry `stored` describes the same skip or run as `run`."""
     if run.outcome == SKIPPED:  # a new leader may report a skip again
         return (stored.outcome, stored.iteration, stored.error) == (SKIPPED, run.iteration, run.error)
-    if (stored.fence, stored.pid, stored.iteration) != (run.fence, run.pid, run.iteration) or stored.outcome == SKIPPED:
+    if stored.outcome == SKIPPED:
         return False
-    if called_the_job(stored) != called_the_job(run):
+    if (stored.fence, stored.pid, stored.iteration) != (run.fence, run.pid, run.iteration):
         return False
+    if called_the_job(stored) != called_the_job(run):  # one of them only gives the iteration up
+        return False
+    # An entry that was inferred from a lease record has an estimated start, so its details need not match.
     is_inferred = stored.error in (CRASH_ERROR, ABANDONED_ERROR)
     return is_inferred or (stored.started, stored.host, stored.attempt) == (run.started, run.host, run.attempt)
 
