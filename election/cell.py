@@ -55,6 +55,8 @@ class LeaseCell:
         self._host = socket.gethostname()[:MAX_HOST_LENGTH]
         self._pid = os.getpid()
         self._known_orders: Mapping[str, Any] = {}
+        """The orders to write back if the store loses the record. `read` updates them, and `restore_orders` and
+        `post_vacancy` write them."""
 
     def read(self) -> tuple[Record | None, Any]:
         """Return the record and its version, or `(None, None)` if the cell is empty.
@@ -198,9 +200,10 @@ def decode_cell(register: Register, name: str, cell: Cell) -> Record:
 
 
 def decode_for_report(register: Register, name: str, cell: Cell) -> Record:
-    """Like `decode_cell`, but a record that names the current generation by its alias does not count as restored.
+    """Like `decode_cell`, but accept either name of the store's current generation. A candidate must not use this.
 
-    So an operator sees the leader of workers whose URL differs in `replicas=`. A candidate must not use this.
+    Redis clients with and without the URL option `replicas=` give the same generation different names. If an operator's
+    URL differs from the workers' in that way, `decode_cell` takes the leader's record for a restored one, and hides it.
 
     Raises:
         StoreUnavailable, BadRecord: as for `read_record`.

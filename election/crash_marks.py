@@ -87,7 +87,8 @@ class Mark:
         with contextlib.suppress(OSError), mapping:
             mapping[0] = ord("-")  # spoil the identity, because a standby may have the file open already
             os.close(self.descriptor)
-            # Keep the file while the next mark has to inherit its time, or if a successor has replaced it.
+            # Delete the file only if its time has passed, so that the next mark has nothing to inherit, and only if it
+            # is still our file rather than a successor's.
             if self._clock.now() >= self._not_before and os.path.samestat(self._status, os.stat(self._path)):
                 os.unlink(self._path)
 
@@ -119,11 +120,14 @@ class CrashMarks:
             record: the record that started the term.
             after_crash: whether the previous holder may have died.
         """
-        # After a possible crash, allow no early takeover for a full TTL. Otherwise inherit the previous mark's limit.
-        not_before = self._clock.now() + self._ttl
-        if not after_crash:
-            previous = self._read()
-            not_before = min(not_before, previous.not_before) if previous else 0.0
+        one_ttl_from_now = self._clock.now() + self._ttl
+        previous = None if after_crash else self._read()
+        if after_crash:  # allow no further early takeover for a full TTL
+            not_before = one_ttl_from_now
+        elif previous:  # inherit its time, but cap it: a mark from an earlier boot may hold any time
+            not_before = min(one_ttl_from_now, previous.not_before)
+        else:
+            not_before = 0.0
         try:
             return Mark(self._path, record, not_before, self._clock)
         except OSError as exc:

@@ -95,8 +95,9 @@ class LeasePoller:
         self._reset_if_forked()
         forked = self._forked  # keep this one: a child must not use or close its parent's subscription
         hints = self._register.watch(self.name, self.nudge)
-        must_resubscribe = False
-        nudged = True  # the view may be old, so the first poll reads the whole record
+        must_resubscribe = False  # True from when the store refuses the login until the next successful poll
+        # Whether a nudge ended the last wait. The view may be old, so the first poll counts as nudged too.
+        nudged = True
         try:
             while True:
                 # 1. Consume any nudge before polling, so that one that arrives during the poll causes another.
@@ -130,7 +131,7 @@ class LeasePoller:
                 if remaining() <= 0:
                     return
                 live = hints is not None and hints.live and not forked()
-                now = self._clock.now() if live else math.inf  # the time only matters while hints are live
+                now = self._clock.now() if live else math.inf  # `next_poll_delay` ignores it without live hints
                 pause = next_poll_delay(self.view, self.policy, now, live)
                 nudged = self._clock.wait(self._wake, min(pause, remaining()))
         finally:
@@ -177,6 +178,7 @@ class LeasePoller:
         until = self._marks.free_at(view.record)
         if until != view.marked_until:
             self.view = view.with_mark(until, self._clock.now())
+        # The check was needed above, and only the mark of a dead holder ends that need.
         return not self.view.needs_mark_check
 
     def _update_view(self, record: Record | None, version: Any) -> None:

@@ -125,6 +125,7 @@ class Record:
             return self
         if not self.store and self.state is not State.OPEN:
             return self
+        # A lock may skip the wait for a record that its holder had released: see `rules.next_step`.
         was_open = self.state is State.OPEN and bool(self.store)
         return replace(self, state=State.VACANT, forgotten=True, foreign=True, was_open=was_open)
 
@@ -172,8 +173,9 @@ class Record:
         prefixes = _prefixes(self, fixed)
         # `asked` is always written and `true` is shorter than `false`, so a request to resign always fits.
         asked = "true" if self.asked else "false"
-        # If a record fits in one state, it must fit in every other.
-        room = MAX_RECORD_BYTES - MAX_STATE_LENGTH + len(self.state)
+        # If a record fits in one state, it must fit in every other, so reserve room for the longest state's name.
+        reserved = MAX_STATE_LENGTH - len(self.state)
+        room = MAX_RECORD_BYTES - reserved
 
         def rewrite(seq: int, at_ms: int, note: Mapping[str, Any]) -> bytes:
             text = _encode(note, "The note")
@@ -184,7 +186,7 @@ class Record:
                 data = f'{prefix},"seq":{seq},"at_ms":{at_ms},"asked":{asked},"note":{text}}}'.encode()
                 if len(data) <= room:
                     return data
-            size = len(data) + MAX_RECORD_BYTES - room
+            size = len(data) + reserved
             raise BadPolicy(f"The record would be {size} bytes, but the limit is {MAX_RECORD_BYTES}. Shorten the note")
 
         return rewrite

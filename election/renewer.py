@@ -226,9 +226,10 @@ class LeaseRenewer:
             batch = self._pop_due(now)
             if not batch:
                 return
-            # After a failure, skip the remaining batches: each would wait for its own timeout.
-            due_times = {} if store_failed else self._renew(batch)
-            store_failed = len(due_times) < len(batch)
+            due_times: dict[LeaseTerm, float] = {}
+            if not store_failed:  # after a failure, each remaining batch would wait for its own timeout
+                due_times = self._renew(batch)
+                store_failed = len(due_times) < len(batch)  # `_renew` omits the terms for which the store failed
             with self._lock:
                 for term in batch:
                     watch = self._watches.get(term)
@@ -342,32 +343,35 @@ class LeaseRenewer:
                 return True  # the term has ended, or this poll was superseded
             term = watch.term
             renewal_due = self._renewals[0][_TIME] if self._renewals else term.renew_at
-            pending_hints = watch.pending_hints
+            claimed_hints = watch.pending_hints
             watch.pending_hints = 0
             watch.poll_at = math.inf
             min_interval = len(self._renewals) / MAX_POLLS_PER_SECOND
         if not term.valid:
             return True
 
-        # 2. Poll, postpone the poll or skip it. Afterwards `pending_hints` counts those that are still unhandled.
+        # 2. Postpone the poll, run it or skip it.
         if watch.subscribes_at_first_poll and self._subscribe_late(watch):
-            pending_hints += 1  # stands for any hint that was sent before the subscription
+            claimed_hints += 1  # a hint may have been sent before the subscription, so act as if one was
         now = self._clock.now()
         interval = max(watch.interval(), min_interval)
-        due = term.written_at + interval  # a recent write counts as a poll
-        if pending_hints and term.writing:
+        regular_poll_at = term.written_at + interval  # a recent write counts as a poll
+        if claimed_hints and term.writing:
             # Wait until it is known whether our own write caused the hint.
-            due = now + term.policy.poll / HINTED_POLL_FACTOR
-        elif due <= now or (pending_hints and not watch.is_echo(pending_hints, now)):
-            due, pending_hints = self._poll_now(term, now, interval, pending_hints, renewal_due)
+            next_poll_at = now + term.policy.poll / HINTED_POLL_FACTOR
+            unhandled_hints = claimed_hints
+        elif regular_poll_at <= now or (claimed_hints and not watch.is_echo(claimed_hints, now)):
+            next_poll_at, unhandled_hints = self._poll_now(term, now, interval, claimed_hints, renewal_due)
         else:  # no poll is due yet, and any hint was caused by our own write
-            pending_hints = 0
+            next_poll_at = regular_poll_at
+            unhandled_hints = 0
 
-        # 3. Hand those hints back, and schedule the next poll.
+        # 3. Hand the unhandled hints back, and schedule the next poll. Both happen under one lock, because `_on_hint`
+        # assumes that a poll is already scheduled if it finds a pending hint.
         with self._lock:
-            watch.pending_hints += pending_hints
-            if due < watch.poll_at:  # unless a hint has scheduled an earlier poll
-                self._schedule_poll(watch, due)
+            watch.pending_hints += unhandled_hints
+            if next_poll_at < watch.poll_at:  # unless a hint has scheduled an earlier poll
+                self._schedule_poll(watch, next_poll_at)
         return True
 
     def _poll_now(
@@ -407,6 +411,7 @@ class LeaseRenewer:
         started = self._clock.now()
         next_due = self.renew_due()
         seconds = self._clock.now() - started
+        # A renewal or a poll that finds the store unavailable pauses the polls, until a renewal succeeds.
         store_failed = self._polls_paused_until > started
         lost_to_delay = oldest and _can_cost_lease(seconds, oldest.ttl) and not oldest.valid
         if lost_to_delay and not store_failed:

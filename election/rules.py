@@ -117,7 +117,8 @@ class Ask:
 
     seconds: float
     witness_only: bool = False
-    """Whether only a witness may answer, because the record is from another generation (rule 12)."""
+    """Whether the record is from another generation, so that the store's own answer does not count (rule 12). Only the
+    witness does: a cell in which a process has noted for how long the store has lost nothing. See `witness.py`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +171,8 @@ def after_hint(full: float, policy: LeasePolicy, now: float) -> tuple[float, flo
     bucket is full again; start with 0.0.
     """
     step = policy.poll / HINTED_POLL_FACTOR
+    # Each poll takes one token, which comes back after `step`. The bucket is therefore empty at `full - policy.poll`,
+    # and has one token a `step` later.
     look_at = max(now, full - policy.poll + step)
     return look_at, max(look_at, full) + step
 
@@ -206,11 +209,13 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
 
     # 3. Take a lease that is free, or that the store vouches has no leader.
     free_at = view.free_at(policy)
-    # `remembers` only rules out lost records. A forgotten record was overwritten or restored from another generation,
-    # so its holder may still be active whatever the store responds.
+    # The wait may be skipped for two kinds of vacant record. The first was written to an empty cell: if the store has
+    # lost nothing, there was no leader. That excludes a `forgotten` record, which replaced an unreadable one or comes
+    # from another generation. Its holder may still be active although the store has lost nothing.
     lost = record.state is State.VACANT and not record.forgotten
-    # The exception is a record that its holder had opened. Never extend that to a held one, however old it looks: two
-    # clients may name the same live data by different generations.
+    # The second comes from another generation, but its holder had released it (`was_open`). For that one, step 4 asks
+    # only the witness. Never extend this to a record that was held, however old it looks: two clients may name the
+    # same live data by different generations.
     may_skip_wait = lost or record.was_open
     if now >= free_at or (may_skip_wait and remembers):
         # Always include the wall clock: this record may have been rewritten late, after the store lost the record of

@@ -113,7 +113,8 @@ class Lock:
             StoreUnavailable: the store did not respond in time.
             BadRecord: the store holds something other than a lease under this name.
         """
-        if unknown:  # checked here, because a Ctrl-C in a decorator could leave the lock held
+        # Do not move these checks to a wrapper: a Ctrl-C in it, just after this returns, would leave the lock held.
+        if unknown:
             raise TypeError(f"Unknown option {', '.join(unknown)}. {_BLOCKING_ADVICE}")
         if isinstance(timeout, bool):
             raise BadPolicy(f"timeout must be a duration, not {timeout}. {_BLOCKING_ADVICE}")

@@ -103,8 +103,12 @@ def find_exiting_term(lock: object, caller: FrameType) -> LeaseTerm | None:
 def would_wait_for_itself(register: Register, name: str) -> bool:
     """Return whether this thread holds the lease `name` in a block that cannot exit while the thread waits.
 
-    The block may belong to another context of this thread, such as a task. No other thread will exit it if this thread
-    is the main thread, runs an event loop, or is currently running the block's generator.
+    A block that this thread entered may be suspended in a generator or a task. A thread pool can resume such a block
+    on another thread, so waiting for it is not always a deadlock. It counts as one in three cases:
+
+    - This is the main thread, or it runs an event loop. Such a thread is assumed to resume its own blocks.
+    - The running code is inside the block.
+    - The block's generator is running on this thread right now, although it entered the block in another context.
     """
     thread_id = threading.get_ident()
     bound_to_thread = thread_id == threading.main_thread().ident or in_event_loop()
@@ -164,12 +168,17 @@ def _is_exit_stack(caller: FrameType) -> bool:
 
 
 def _is_called_by_a_pool(caller: FrameType) -> bool:
-    """Return whether a thread pool resumed `caller` directly, so that the thread moves on when it suspends."""
+    """Return whether a thread pool resumed `caller` directly, so that the thread moves on when it suspends.
+
+    That is so if the whole stack consists of generators, coroutines, `contextlib` and the pool's own code. Any other
+    frame is an ordinary function, which continues on this thread after the generator has suspended.
+    """
     frame: FrameType | None = caller
     while frame:
         is_suspendable = frame.f_code.co_flags & _SUSPENDABLE_FLAGS
         is_plumbing = frame.f_globals.get("__name__") in ("contextlib", "concurrent.futures.thread", "threading")
-        if not is_suspendable and not is_plumbing:
+        is_ordinary_function = not is_suspendable and not is_plumbing
+        if is_ordinary_function:
             return False
         frame = frame.f_back
     return True

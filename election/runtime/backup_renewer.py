@@ -67,10 +67,11 @@ class BackupRenewer:
             for term in self._terms():
                 if term.resigned or not term.valid:
                     continue
-                overdue_at = term.retry_at(term.renew_at)  # leave the first attempt to the regular renewer
+                # Leave the first attempt to the regular renewer. Step in when it would retry, had that attempt failed.
+                overdue_at = term.retry_at(term.renew_at)
                 if self._now() >= overdue_at:
                     self._renew(term, registers)
-        if registers:
+        if registers:  # otherwise this thread has opened no connection, and so has no gevent hub to destroy
             for register in filter(None, registers.values()):
                 register.close()
             destroy_thread_hub()
