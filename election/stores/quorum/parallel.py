@@ -90,12 +90,12 @@ class Link:
 
     def __init__(self, number: int, host: str, port: int, timeout: float) -> None:
         self.index = number
-        """The server's position in the quorum, and so in each round's requests and responses."""
+        """The server's position in the quorum, and so in each round's requests and responses. It never changes."""
         self.address = f"{host}:{port}"
         self.timeout = timeout
         self.prefix = key_prefix(self.address)
         self.number = 0
-        """Identifies the connection. Versions from earlier connections are invalid."""
+        """The connection ID, unrelated to `index`. `_connect` assigns a new one, which invalidates earlier versions."""
         self.socket: socket.socket | None = None
         self.connected = False
         self.error = ""
@@ -253,11 +253,12 @@ class Link:
                 command, parser = encoded
                 sent.append(command)
                 self.pending.append(PendingResponse(operation, operation.responses, parser, until))
-        if sent:
-            self._unsent += b"".join(sent)
-            if self.connected:
-                self.flush()
-        return bool(sent) and bool(self.pending)
+        if not sent:
+            return False
+        self._unsent += b"".join(sent)
+        if self.connected:
+            self.flush()  # if this fails, it closes the link and clears `pending`
+        return bool(self.pending)
 
     def _encode(self, name: str, request: Read | Write) -> tuple[bytes, Callable[..., Any]] | None:
         """Return a request's command and response parser, or None for a write that cannot succeed."""
@@ -372,7 +373,10 @@ def end_of_handshake(received: bytes) -> int:
 
 
 def _parse_read(received: bytes, start: int, key: bytes, number: int) -> tuple[Response, int] | None:
-    """Parse the response to a `Read` into (response, end offset). Return None if it is incomplete."""
+    """Parse the response to a `Read` into (response, end offset). Return None if it is incomplete.
+
+    `number` is the connection ID. A cell's version is that ID together with the item's CAS ID.
+    """
     found = commands.parse_items(received, start)
     if found is None:
         return None
@@ -415,11 +419,13 @@ class Links:
         """Read responses that arrived after their round ended, waiting `DRAIN_SECONDS` for any others."""
         with self._lock:
             try:
-                for seconds in (0.0, DRAIN_SECONDS):
-                    busy = [link for link in self.members if link.pending]
-                    if busy and seconds:
-                        self._poll(seconds)
-                    for link in busy:
+                for link in self.members:
+                    if link.pending:
+                        link.receive()
+                still_pending = [link for link in self.members if link.pending]
+                if still_pending:
+                    self._poll(DRAIN_SECONDS)  # only to wait: `receive` does not block, so it needs no event
+                    for link in still_pending:
                         link.receive()
             except BaseException:
                 self._close_all()
@@ -443,27 +449,30 @@ class Links:
             link.close()
 
     def _run_round(self, operations: Sequence[Operation[Any]], limit: float) -> None:
+        """Send the requests, and wait for at most `limit` seconds.
+
+        Normally the wait lasts until every operation has enough responses. If writes that could not be sent have
+        already decided every operation, it lasts only until a majority is connected, which the next round will need.
+        """
         # 1. Send the requests. Without a majority of connections, reconnecting is too urgent to back off.
         for link in self.members:
             link.check_idle()
         started = time.monotonic()
-        latest = started + limit
-        urgent = not self._has_majority()
-        waiting = self._send(operations, started, urgent=urgent)
+        deadline = started + limit
+        lacked_majority = not self._has_majority()
+        awaited_links = self._send(operations, started, urgent=lacked_majority)
 
-        # 2. Decide how long to wait.
-        # A write that could not be sent is already refused, which may be enough to end its round.
-        unfinished = {op for op in operations if not (REFUSED in op.responses and op.round.enough(op.responses))}
-        # Nothing can succeed without a majority of connections, so wait for them even if nothing was sent.
-        only_connecting = urgent and not unfinished
-        end = latest if unfinished or only_connecting else started
+        # 2. Decide what to wait for: responses, connections or nothing.
+        unfinished = {op for op in operations if not _is_decided_by_refusals(op)}
+        awaits_only_connections = lacked_majority and not unfinished
+        end = deadline if unfinished or awaits_only_connections else started
 
         # 3. Collect responses. Once every operation has enough, `end` is brought forward.
         while True:
             now = time.monotonic()
-            if now >= end or not waiting:
+            if now >= end or not awaited_links:
                 break
-            if only_connecting and self._has_majority():
+            if awaits_only_connections and self._has_majority():
                 break
             for link, event in self._poll(end - now):
                 if event & select.POLLOUT or not link.connected:
@@ -472,13 +481,13 @@ class Links:
                     answered = unfinished.intersection(link.receive())
                     unfinished.difference_update([op for op in answered if op.round.enough(op.responses)])
                     if answered and not unfinished:
-                        now = time.monotonic()
+                        finished_at = time.monotonic()
                         wait_for_stragglers = any(op.round.wait_for_stragglers for op in operations)
-                        end = end_of_round(started, now, latest) if wait_for_stragglers else now
-            waiting = [link for link in waiting if link.pending or link.connecting]
+                        end = end_of_round(started, finished_at, deadline) if wait_for_stragglers else finished_at
+            awaited_links = [link for link in awaited_links if link.pending or link.connecting]
 
         # 4. Fail the links whose responses are overdue. Other late responses stay pending, and are read later.
-        for link in waiting:
+        for link in awaited_links:
             link.expire(now)
 
     def _send(self, operations: Sequence[Operation[Any]], started: float, *, urgent: bool) -> list[Link]:
@@ -510,6 +519,11 @@ class Links:
                 poll.register(descriptor, events)
                 polled[descriptor] = link
         return [(polled[descriptor], event) for descriptor, event in poll.poll(seconds * 1000)]
+
+
+def _is_decided_by_refusals(operation: Operation[Any]) -> bool:
+    """Return whether the writes that could not be sent, which count as refused, are enough to end the round."""
+    return REFUSED in operation.responses and operation.round.enough(operation.responses)
 
 
 def end_of_round(started: float, responded: float, latest: float) -> float:

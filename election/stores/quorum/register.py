@@ -96,9 +96,11 @@ class QuorumRegister(BatchRegister):
         local.links.drain()
         done = _run(local.links, [(swap.name, self._swap(local.setup, swap)) for swap in swaps])
         written = [self._outcome(local, *result) for result in done]
+        # Both of these steps update `written` in place.
         if None in written:
             self._retry_creates(local, swaps, written)
-        answers += self._repair(local, swaps, written)
+        self._repair(local, swaps, written)
+        answers += written
         # If the servers have lost a cell, they may have lost the index too.
         local.listed.retry_later(swap.name for swap in swaps if swap.expected is None)
         succeeded = [swap.name for swap, answer in zip(swaps, written, strict=True) if isinstance(answer, Version)]
@@ -141,9 +143,11 @@ class QuorumRegister(BatchRegister):
             return outcome
         if outcome is WriteFailure.UNKNOWN:
             return self._unavailable(local, last)
+        # The write was refused, so it had no effect. But None tells the caller that another client was first, whereas a
+        # write is also refused if too few servers can be reached. Report that case as an outage.
         if last:
             responded = len(last) - len(_unresponsive(local.links, last))
-            if responded < local.setup.needed:  # it is unknown whether another client won
+            if responded < local.setup.needed:
                 return self._unavailable(local, last)
         return None
 
@@ -184,11 +188,11 @@ class QuorumRegister(BatchRegister):
 
     def _repair(
         self, local: _ProcessState, swaps: Sequence[Swap], written: list[Version | StoreUnavailable | None]
-    ) -> list[Version | StoreUnavailable | None]:
+    ) -> None:
         """Copy the written values to reachable servers that lost or missed them.
 
-        This runs right after the write, when no caller is waiting for a lease. The returned versions compare equal to
-        those in `written`.
+        This runs right after the write, when no caller is waiting for a lease. Each repaired version in `written` is
+        replaced by an equal one that also covers the repaired servers.
         """
         now = time.monotonic()
 
@@ -199,27 +203,24 @@ class QuorumRegister(BatchRegister):
                 failed_at = local.repair_failed_at.get(swaps[index].name, -REPAIR_RETRY_SECONDS)
                 if now - failed_at >= REPAIR_RETRY_SECONDS:
                     due[index] = version
-        if due:
-            local.identity_missing = True  # a server that lacks one cell may lack the identity cell too
-        if not local.identity_missing:  # so nothing is due now, and no check is left over from an earlier call
-            return written
 
         # 2. Repair those cells.
-        jobs = [(swaps[index].name, rules.repair(local.setup, version)) for index, version in due.items()]
-        repaired = _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS)
-        for (index, before), (after, _) in zip(due.items(), repaired, strict=True):
-            reached_more_servers = after.snapshots().count(NO_RESPONSE) < before.snapshots().count(NO_RESPONSE)
-            if reached_more_servers:
-                local.repair_failed_at.pop(swaps[index].name, None)
-                written[index] = after
-            else:
-                local.repair_failed_at[swaps[index].name] = now
+        if due:
+            local.identity_missing = True  # a server that lacks one cell may lack the identity cell too
+            jobs = [(swaps[index].name, rules.repair(local.setup, version)) for index, version in due.items()]
+            repaired = _run(local.links, jobs, REPAIR_TIMEOUT_SECONDS)
+            for (index, before), (after, _) in zip(due.items(), repaired, strict=True):
+                reached_more_servers = after.snapshots().count(NO_RESPONSE) < before.snapshots().count(NO_RESPONSE)
+                if reached_more_servers:
+                    local.repair_failed_at.pop(swaps[index].name, None)
+                    written[index] = after
+                else:
+                    local.repair_failed_at[swaps[index].name] = now
 
-        # 3. Repair the identity cell, at most once in `REPAIR_RETRY_SECONDS`.
-        if now - local.identity_checked_at >= REPAIR_RETRY_SECONDS:
+        # 3. While a server may be missing the identity cell, repair it, at most once in `REPAIR_RETRY_SECONDS`.
+        if local.identity_missing and now - local.identity_checked_at >= REPAIR_RETRY_SECONDS:
             local.identity_checked_at = now
             local.identity_missing = self._repair_identity(local)
-        return written
 
     def _repair_identity(self, local: _ProcessState) -> bool:
         """Repair the identity cell, which no renewal rewrites. Return whether a server may still be missing it."""
@@ -229,11 +230,15 @@ class QuorumRegister(BatchRegister):
             return outcome
 
         state, version = run(rules.read_state(local.setup))
+        if isinstance(state, NoChoice):
+            return False  # there is no identity to copy
         if version is None or not isinstance(state, Choice):
-            return not isinstance(state, NoChoice)
+            return True  # no settled value could be read, so it is unknown which servers have it
         missing = [link for link in local.links.members if link.connected and link.index not in state.cells]
+        if not missing:
+            return False
         if not any(link.idle for link in missing):
-            return bool(missing)
+            return True  # they all still owe responses, so a repair would have to wait for them
         version = run(rules.repair(local.setup, version))
         # A repaired server counts only after the next write, so write the same value again.
         rewritten = run(rules.swap(local.setup, state.value, version))

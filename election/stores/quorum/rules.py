@@ -3,6 +3,14 @@
 Each server holds one cell per name. `read_state`, `swap`, `create`, `settle` and `repair` are generators that yield a
 `Round` of requests, receive the responses and return the outcome, so they need no sockets or clocks.
 docs/proof-quorum.md defines the terms and proves the protocol correct.
+
+A server that has lost its cell may have forgotten a chosen value, so it must not count towards a majority. Its new cell
+therefore gets a new random ID, its *incarnation*, and every cell lists in `seen` the incarnations that its writer knew.
+A *consistent set* is a majority whose lists all name each other's current incarnations, and only such a set is read.
+
+An accept that lists a new incarnation lets that server count again. The proposer must have read the incarnation before
+it asked for its promises, because only then is its ballot sure to be above any chosen one that the server has
+forgotten. Otherwise an old value could return.
 """
 
 import enum
@@ -92,7 +100,10 @@ def evaluate(snapshots: Sequence[Response], configuration: str) -> State:
 
 
 def is_consistent(snapshots: dict[int, Snapshot], members: Sequence[int]) -> bool:
-    """Return whether the cells share a lineage, and each has every member's current incarnation in its `seen`."""
+    """Return whether the cells share a lineage, and each has every member's current incarnation in its `seen`.
+
+    This fails if one member has lost its data since another member's cell was written.
+    """
     cells: dict[int, Acceptor] = {}
     for number in members:
         cell = snapshots[number].cell
@@ -198,7 +209,8 @@ def swap(setup: Setup, value: bytes, expected: Version) -> Proposal:
     """
     ballot = _take_promise(expected)
     if ballot:
-        # Accepts must carry the same incarnations as the round that made the promise, whatever was read since.
+        # Reuse the `seen` of the write that made the promise. An incarnation that was read since then needs a new
+        # promise, as the module docstring explains.
         prepared = _written(expected.requests, expected.responses)
         seen = next(snapshot.cell.seen for snapshot in prepared.values() if snapshot.cell)
         outcome = yield from _accept(setup, ballot, value, prepared, seen)
@@ -285,8 +297,11 @@ def _accept(
 def create(setup: Setup, value: bytes) -> Proposal:
     """Write `value` if the register is empty, starting a new lineage that ignores all earlier cells.
 
-    1. Hold: if any required cell has an accepted value, swap a promise onto the exact version read of each one.
-    2. Take: replace the cells with empty ones, each with a new incarnation.
+    The *targets* are the cells that `_cells_to_take` selects.
+
+    1. Hold: if any target has an accepted value, check that no target has changed since it was read, by swapping a
+       promise onto each one. This destroys no value, so it is still safe to give up.
+    2. Take: replace the targets with empty cells, each with a new incarnation.
     3. Accept the value, giving each server the incarnations of all. Step 2 cannot include them before they are stored,
        or a long-delayed request could resurrect an incarnation that has since been lost.
     """
@@ -303,7 +318,7 @@ def create(setup: Setup, value: bytes) -> Proposal:
         return Write(Acceptor(setup.configuration, lineage, setup.fresh(), ballot, NEVER, blank, b""), version)
 
     def hold(version: Any, cell: Acceptor | None) -> Write:
-        if cell is None:
+        if cell is None:  # a promise needs a cell, so write an empty one. Step 2 replaces it like any other
             return take(version)
         higher = Ballot(cell.promised.round + 1, setup.proposer)
         return Write(cell._replace(promised=higher), version)
@@ -317,7 +332,7 @@ def create(setup: Setup, value: bytes) -> Proposal:
         held = _written(holds, responses)
         if len(held) < len(targets):
             return WriteFailure.REFUSED
-        targets = held
+        targets = held  # the same servers, with the cell versions that the holds have created
 
     # 2. Take.
     takes = _requests(setup, {number: take(snapshot.version) for number, snapshot in targets.items()})
@@ -368,7 +383,8 @@ def repair(setup: Setup, chosen: Version) -> Generator[Round, Sequence[Response]
             _snapshot(write, response) if write else snapshot
             for write, response, snapshot in zip(writes, responses, snapshots, strict=True)
         ]
-    # Drop the promise: a one-round write must not carry incarnations that were read after the promise was made.
+    # These snapshots may have incarnations that are newer than the promise in `chosen`. Leave that promise out, so that
+    # the next swap asks for a new one before it lists them in `seen` (see the module docstring).
     return Version(chosen.lineage, chosen.ballot, (Read(),) * setup.servers, snapshots)
 
 
@@ -393,7 +409,10 @@ def _repaired(setup: Setup, state: Choice, known: tuple[str, ...], number: int, 
 
 
 def _seen(snapshots: Sequence[Response], state: Choice) -> tuple[str, ...]:
-    """Return every server's incarnation, taken from the newest value's `seen` for servers that did not respond."""
+    """Return the `seen` for a write that follows these reads: each server's incarnation, as far as it is known.
+
+    A server that did not respond keeps its entry from the newest value. One that has no cell of this lineage gets "".
+    """
     top = max((cell for _, cell in state.cells.values() if cell), key=lambda cell: cell.accepted)
     seen = []
     for snapshot, known in zip(snapshots, top.seen, strict=True):
@@ -436,7 +455,10 @@ def _is_decided(requests: Sequence[Request], responses: Sequence[Response], need
 
 
 def _is_known(requests: Sequence[Request], responses: Sequence[Response], needed: int) -> bool:
-    """Return whether a majority has written, or every response has arrived."""
+    """Return whether `needed` servers have written, or every response has arrived.
+
+    To wait for every response, pass the number of servers as `needed`.
+    """
     written, pending = _tally(requests, responses)
     return written >= needed or not pending
 
