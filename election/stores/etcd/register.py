@@ -63,6 +63,13 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
     ) -> T:
         """Run a transaction in the current generation and return its parsed response.
 
+        There is one attempt for each member, and a spare one. A failed attempt is repeated in three cases:
+
+        - Another client has started a new generation. The transaction had no effect, so reconnect and adopt it.
+        - The request was not applied. Reconnect to the same member.
+        - The outcome is unknown, as after a timeout. With `retry`, try the next member. This case never uses the spare
+          attempt, so a call waits for no more timeouts than there are members.
+
         Args:
             operations: Builds the transaction's operations from the generation's name.
             parse: Builds the result from the connection and the response.
@@ -71,8 +78,7 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
         holder = self._holder.get()
         with holder.lock:
             holder.disconnect_if_dead()
-            # One attempt per member, and a spare one for a request that had no effect.
-            for remaining in reversed(range(len(self.endpoints) + 1)):
+            for attempts_left in reversed(range(len(self.endpoints) + 1)):
                 connection = holder.connection or self._connect()
                 name = connection.generation.name
                 same_generation = compare(self._generation_key, value=connection.generation.dump())
@@ -82,14 +88,15 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
                         if response.get("succeeded"):
                             self._highest_seen[name] = max(self._highest_seen[name], revision(response))
                             return parse(connection, response)
-                    holder.disconnect()  # another client started a new generation, so the transaction had no effect
+                    holder.disconnect()  # the generation has changed, and the next attempt's connection adopts it
                 except StoreUnavailable as exc:
                     holder.disconnect()
-                    if isinstance(exc, NotApplied) and remaining and not exc.permanent:
+                    if isinstance(exc, NotApplied) and attempts_left > 0 and not exc.permanent:
                         continue  # reconnect to the same member
                     self._endpoint_index += 1
-                    has_attempt_for_next_member = remaining > 1  # the spare one must not add a timeout
-                    if not has_attempt_for_next_member or exc.permanent or not retry:
+                    has_regular_attempt_left = attempts_left > 1  # the last one is the spare
+                    try_next_member = retry and has_regular_attempt_left and not exc.permanent
+                    if not try_next_member:
                         raise
                 except BaseException:
                     holder.disconnect()
@@ -119,7 +126,8 @@ class EtcdRegister(EnsembleRegister[EtcdConnection]):
 
         # 3. Adopt it.
         if current.name not in self._highest_seen:
-            # If an earlier generation reappears, the cluster was restored.
+            # This generation replaces all that we have seen, and only a restore could bring one of those back. No
+            # revision reaches infinity, so `was_restored` would then report it.
             self._highest_seen = dict.fromkeys(self._highest_seen, math.inf)
         self._highest_seen.setdefault(current.name, second.revision)
         connection.generation = current

@@ -152,15 +152,16 @@ def _foreign_record(spec: Json, ours: Record | None) -> bytes:
         seq=int(_fingerprint(spec)[:13], 16),  # changes with each renewal, which is all that candidates need
         ttl_ms=max(1000 * spec.get("leaseDurationSeconds", 1), our_ttl_ms),
         state=State.HELD if holder else State.VACANT,
-        forgotten=not holder,
+        forgotten=not holder,  # a leader whose name was erased may still be running, so candidates must wait
         host=holder[:MAX_HOST_LENGTH],
         at_ms=max(0, (renewed - _EPOCH) // timedelta(milliseconds=1)),
     )
-    if ours:
-        with contextlib.suppress(BadPolicy):  # the note no longer fits
-            return replace(record, note=ours.note, orders=ours.orders, unknown=ours.unknown).encode()
-        record = replace(record, orders=ours.orders)
-    return record.encode()
+    if not ours:
+        return record.encode()
+    with contextlib.suppress(BadPolicy):
+        return replace(record, note=ours.note, orders=ours.orders, unknown=ours.unknown).encode()
+    # The record is too large with our note, so keep only the orders.
+    return replace(record, orders=ours.orders).encode()
 
 
 def _spec(data: bytes, replaced: Json | None) -> Json:

@@ -58,7 +58,10 @@ class _Attempt:
     reuse_until: float = 0.0
     """When a finished attempt is replaced, whether it succeeded or failed. `Login.reject` brings this forward."""
     rejected: bool = False
-    """Whether the API server has rejected this credential, in this attempt or in the one that it repeats."""
+    """Whether the API server is known to have rejected `credential`.
+
+    `Login.reject` sets it. So does `Login._log_in`, if a plugin returns the previous attempt's rejected credential.
+    """
 
     def has_expired(self) -> bool:
         return self.done.is_set() and uptime() >= self.reuse_until
@@ -101,11 +104,15 @@ class Login:
         return attempt.access
 
     def reject(self, access: ClusterAccess) -> None:
-        """Load the kubeconfig and the credentials again, because `access` did not work."""
+        """Make a later request load the kubeconfig and the credentials again, because `access` did not work.
+
+        After a first rejection, the next request does so. If a plugin has returned the same credential and it is
+        rejected again, it stays in use for `RETRY_SECONDS`. Otherwise every request would run the plugin.
+        """
         attempt = self._state.get().attempt
         if attempt and attempt.access is access:
-            # A first rejection ends the attempt now. After a repeated one, pause, or each request would run the plugin.
-            if not attempt.rejected:
+            is_first_rejection = not attempt.rejected
+            if is_first_rejection:
                 attempt.reuse_until = 0.0
             elif attempt.reuse_until > uptime() + RETRY_SECONDS:
                 attempt.reuse_until = uptime() + RETRY_SECONDS
@@ -155,7 +162,7 @@ class Login:
     def _start(self, attempt: _Attempt, previous: _Attempt) -> None:
         """Log in. A plugin may be slow, so it runs on a thread that requests can stop waiting for."""
         context = self._context
-        assert context
+        assert context  # `_prepare` has loaded it, for this attempt or an earlier one
         attempt.credential = previous.credential
         if not _has_plugin(context):
             self._log_in(attempt, context, previous)
@@ -171,7 +178,8 @@ class Login:
     def _log_in(self, attempt: _Attempt, context: Context, previous: _Attempt) -> None:
         """Complete `attempt`, which replaces `previous`.
 
-        Running a plugin is costly, so only its failures and rejected credentials are reused for `RETRY_SECONDS`.
+        If a plugin fails, requests get its error for `RETRY_SECONDS`, because running it is costly. Without a plugin,
+        the next request tries again.
         """
         has_plugin = _has_plugin(context)
         # Waiting threads get this error if an unexpected exception, such as Ctrl-C, ends the login.
@@ -179,13 +187,14 @@ class Login:
         try:
             with self._configuration_errors():
                 ca = _file_or_data(context.cluster, "certificate-authority")
-                credential = _credential(context, ca, attempt.credential.token)
+                credential = _credential(context, ca, previous.credential.token)
                 tls = _tls_context(context.cluster, ca, credential)
                 headers = _headers(context.user, credential.token)
                 advice = _login_advice(context)
             attempt.access = ClusterAccess(context.cluster, context.namespace, tls, headers, advice)
             attempt.error = None
-            attempt.rejected = has_plugin and previous.rejected and previous.credential == credential
+            was_rejected_before = previous.rejected and previous.credential == credential
+            attempt.rejected = has_plugin and was_rejected_before  # makes `reject` pause before the plugin's next run
             attempt.credential = credential
             lifetime = math.inf if credential.expires_at is None else credential.expires_at - time.time()
             if lifetime <= 0:

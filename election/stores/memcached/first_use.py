@@ -24,26 +24,35 @@ class FirstUse:
 
     def __init__(self) -> None:
         self.first_epoch = ""
-        """The epoch of the register's first connection."""
+        """The epoch of the register's first connection. `MemcachedRegister._reconnect` sets it."""
         self._recorded_epoch = ""
         """The epoch in which `record` has nothing left to do. `possible_loss` clears it if the key is missing."""
         self._uptime_by_epoch: dict[str, int] = {}
         """The last first use that was read. It never changes within an epoch."""
 
     def record(self, connection: ServerConnection) -> None:
-        """Store the server's `uptime`, unless that was done in this epoch. Call it after creating a cell."""
+        """Store the server's `uptime`, unless that was done in this epoch. Call it after creating a cell.
+
+        Nothing is stored if the counters already show a possible loss, such as a flush, because the first use is then
+        never consulted. Nor is it stored after an upgrade (see `_is_upgrade`), where it would cause a needless wait.
+        """
         epoch = connection.epoch
         if epoch == self._recorded_epoch:
             return
         if self._read(connection, epoch) is None:
             stats = connection.stats()
-            can_remember = possible_loss(stats, 0.0) in (None, PossibleLoss.JUST_STARTED)
-            if can_remember and not self._is_upgrade(connection, stats):
+            loss_in_stats = possible_loss(stats, seconds=0.0)  # the period affects only JUST_STARTED
+            is_reliable = loss_in_stats in (None, PossibleLoss.JUST_STARTED)
+            if is_reliable and not self._is_upgrade(connection, stats):
                 connection.add_number(first_use_key(epoch), stats[b"uptime"])
         self._recorded_epoch = epoch
 
     def possible_loss(self, connection: ServerConnection, seconds: float) -> PossibleLoss | None:
-        """Return why a lease written to this address in the last `seconds` may be lost; None if it cannot be."""
+        """Return why a lease written to this address in the last `seconds` may be lost; None if it cannot be.
+
+        This adds the first use to `server_state.possible_loss`, which looks only at the counters. A server without a
+        stored first use counts as newly used, except after an upgrade.
+        """
         epoch = connection.epoch
         stats = connection.stats()
         loss = possible_loss(stats, seconds)
@@ -55,7 +64,9 @@ class FirstUse:
         if first_use is None:
             if self._is_upgrade(connection, stats):
                 return None
-            self._recorded_epoch = ""  # if the key was deleted, the next new cell restores it
+            # The key may have been deleted since `record` wrote it. Let `record` write it again after the next new
+            # cell, or the server would count as newly used for the rest of its epoch.
+            self._recorded_epoch = ""
         if is_newly_used(stats, seconds, first_use):
             return PossibleLoss.NEWLY_USED
         return None
