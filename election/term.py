@@ -94,7 +94,7 @@ class LeaseTerm:
         self.resigned = False
         """Whether `resign` was called. After that the store may be closed, so no more requests may be sent."""
         self._writing = threading.Lock()  # held for the whole round trip of a write
-        self._lease_lock = threading.Lock()  # held while a confirmed write replaces `_lease`
+        self._lease_lock = threading.Lock()  # held while `_accept` compares and replaces `_lease`
         self.renewal_lock = threading.Lock()
         """Held by the renewer during each request for this term, so that `resign` can wait for the request."""
 
@@ -260,8 +260,9 @@ class LeaseTerm:
     def renew_from_real_thread(self, register: Register) -> bool:
         """Renew the lease through a second connection to the same store, and return whether that succeeded.
 
-        This takes no lock, because the thread that holds it may be blocked. It may race with any other write of this
-        term; the loser then finds the term's own record. Called by the renewer.
+        Under gevent or eventlet, `BackupRenewer` calls this from an OS thread while all greenlets are blocked. It takes
+        neither `_writing` nor `_lease_lock`, because a blocked greenlet may hold them. It may therefore race with any
+        other write of this term; the loser then finds the term's own record.
 
         Raises:
             StoreUnavailable, BadRecord: as for `renew`.
@@ -274,12 +275,14 @@ class LeaseTerm:
         if (found.holder, found.fence) != (lease.record.holder, self.fence):
             return False
         sent = self._clock.now()
-        written = register.swap(self.name, self._cell.with_next_seq(found).encode(), version)
-        if written is None or self._lease is not lease:
+        new_version = register.swap(self.name, self._cell.with_next_seq(found).encode(), version)
+        if new_version is None or self._lease is not lease:
             return False
-        outcome = renewed(lease, written, sent, self._clock.now())
+        outcome = renewed(lease, new_version, sent, self._clock.now())
         if isinstance(outcome, Lost):
             return False
+        # This may overwrite a lease that `_accept` has just stored. That is safe, because each deadline rests on a
+        # confirmed write. If our version is outdated, the next renewal is rejected, reads the cell and tries again.
         self._lease = outcome
         return True
 
@@ -305,7 +308,8 @@ class LeaseTerm:
         """Apply the store's response to a renewal. Called by the renewer.
 
         Returns:
-            False if the store rejected the write. The caller must then call `renew(changed=True)`.
+            Whether the caller has nothing more to do. If False, it must call `renew(changed=True)`: the store rejected
+            the write, and no other write of this term has succeeded since or is in progress.
 
         Raises:
             StoreUnavailable: `version` is this error.
@@ -377,17 +381,20 @@ class LeaseTerm:
         return self.renew_from_real_thread(register)
 
     def _write(self, metadata: Note, *, changed: bool = False) -> None:
-        """Renew the lease with this note, until that succeeds or the term ends. The caller holds `_writing`."""
+        """Renew the lease with this note, until that succeeds or the term ends. The caller holds `_writing`.
+
+        Usually the first swap succeeds. Otherwise each round reads the cell, and the next one writes over what it read.
+        """
+        # The version that the next swap must replace, or None if it is unknown and the cell must be read first.
         expected = None if changed else self._lease.version
         while self.valid:
             lease = self._lease
             sent = self._clock.now()
-            written = metadata_at(metadata, sent)
+            current_metadata = metadata_at(metadata, sent)
 
-            # 1. Write over the version that we know. There is none if the cell is known to have changed, or if another
-            # writer filled the empty cell first.
+            # 1. Write over the version that we know.
             if expected is not None:
-                version = self.register.swap(self.name, self._encode(written, expected), expected)
+                version = self.register.swap(self.name, self._encode(current_metadata, expected), expected)
                 if version is not None:
                     return self._accept(version, sent)
                 if self._lease is not lease:  # a batched renewal was confirmed in the meantime
@@ -395,7 +402,7 @@ class LeaseTerm:
                     continue
 
             # 2. The cell has changed. The lease may still be ours: an operator wrote to it, or the store lost it.
-            found, expected = self._cell.read()
+            found, found_version = self._cell.read()
             verdict = reconcile(lease, found, self._clock.now())
             if isinstance(verdict, Lost):
                 return self._end(verdict.reason)
@@ -404,8 +411,9 @@ class LeaseTerm:
 
             # 3. Prepare the next round, which must keep the operator's orders.
             if found is None:
-                expected = self._post_vacancy(written)
+                expected = self._post_vacancy(current_metadata)  # None if another writer filled the empty cell first
                 continue
+            expected = found_version
             merged = merge_orders(self._record, found)
             if merged != self._record:
                 self._set_record(merged)

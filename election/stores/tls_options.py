@@ -25,7 +25,8 @@ def merge_mysql_tls(fields: list[str]) -> list[str]:
     """Replace `ssl-mode`, `ssl` and other clients' switches with one `ssl-mode`."""
     has_ca = any(field.startswith("ca=") and field != "ca=" for field in fields)
     if has_ca:
-        # `ssl=true` asks for the system's CAs, which `ca=` replaces. It must not rule out VERIFY_CA with a private one.
+        # `ssl=true` counts as VERIFY_IDENTITY, the strictest mode, so it would override `ssl-mode=VERIFY_CA`. Drop it:
+        # it only asks for the system's CAs, which `ca=` replaces.
         ssl_true = [f"ssl={word}" for word in TRUE]
         fields = [field for field in fields if field.lower() not in ssl_true]
     return _merge(fields, "ssl-mode", MYSQL_MODES, _mysql_mode)
@@ -55,7 +56,8 @@ def _merge(
         return kept
     strictest, strictest_field = max(requests)
     last, last_field = requests[-1]
-    if last == 0 and strictest > 0:  # the last field was appended to turn TLS off, so neither is safe to assume
+    weakest = 0
+    if last == weakest and strictest > weakest:  # the last field was appended to turn TLS off, so do not guess
         raise ValueError(f"{strictest_field} conflicts with {last_field}. Keep one")
     return [*kept, f"{option}={modes[strictest]}"]
 

@@ -33,11 +33,17 @@ _VARIABLE = re.compile(r"\$(?:\{[^}]*\}|\([^)]*\)|\w*)|\{\{[^{}]*\}\}|<[\w -]+>|
 _HOST_SEPARATOR = re.compile(r"\s*[,;]\s*|\s+")
 _QUOTE_BESIDE_HOST = re.compile(r"(?<![^\s,;])[\"']|[\"'](?![^\s,;])")
 _PORT_AFTER_SPACE = re.compile(r"\s\d+\b(?![.:-])")
-"""As in `host 11211`, where the port would be taken for a second host."""
+"""As in `host 11211`, where the port would be taken for a second host.
+
+Digits before `.`, `:` or `-` do not match, because they do start a second host, as in `host 192.0.2.1`.
+"""
 _SCHEME = re.compile(r"(?<![^\s,;])([\w+]+)://([^\s,;/]*)(?:/(?=[\s,;]))?")
 """A host with its own scheme, such as `http://host:port`, including a trailing `/` if another host follows."""
 _ADDRESS_PREFIX = re.compile(r"(?<![^\s,;])(?:memcached|inet|tcp):(?!\d+:)(?=[^\s,;/]+:\d)|^unix:(?=/)")
-"""Prefixes that other libraries put before an address. In `memcached:11211`, `memcached` is the host name."""
+"""Prefixes that other libraries put before an address, as in `inet:host:11211` or `unix:/path`.
+
+The lookaheads require `host:port` to follow. In `memcached:11211` and `memcached:11211:2`, `memcached` is the host.
+"""
 
 _CLUSTER_ENDPOINT = re.compile(r"(?<![\w-])[\w-]+\.\w+\.cfg\.(?!\d+\.)[\w.-]+\.amazonaws\.com")
 """The configuration endpoint of an ElastiCache cluster. Node endpoints have a number after `cfg`."""
@@ -103,15 +109,21 @@ def _normalize_hosts(raw: str, scheme: str) -> str:
             raise ValueError("user:password@ must appear only once, before the first host")
         return host
 
-    # `host,password=…` or `/app;password=…` would become a host or database name, which errors quote.
+    # 1. Reject `host,password=…` and `/app;password=…`, which would become names that errors quote. A path may
+    # contain such a word, so the search skips each path, but only up to the next separator.
     without_paths = re.sub(r"/[^;&,\s]*", "", raw)
     if PASSWORD_KEY.search(without_paths):
         raise ValueError(NOT_A_URL_HINT)
+
+    # 2. Remove each host's own scheme or prefix, and split off the path.
     plain = _SCHEME.sub(strip_scheme, raw)
     plain = _ADDRESS_PREFIX.sub("", plain)
     hosts, slash, path = plain.partition("/")
-    if plain != raw and re.search(r"[\s,;]", path):
+    is_list_of_urls = plain != raw
+    if is_list_of_urls and re.search(r"[\s,;]", path):  # in `a/app,http://b`, the path would swallow the second host
         raise ValueError("the path must appear only once, after the last host")
+
+    # 3. Check the hosts, and join them with commas.
     variable = _VARIABLE.search(hosts)
     if variable:
         raise ValueError(f"the variable {variable[0]} was not expanded")

@@ -276,6 +276,11 @@ class FaultyRegister(FullRegister):
         return answers
 
     def _swap_in_turn(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
+        """Perform the swaps in order.
+
+        `_swap` consumes one queued fault per call. To repeat a fault for the rest of the batch, this remembers it
+        beforehand, and puts it back at the front of the queue before each later swap.
+        """
         answers: list[Any | StoreUnavailable | None] = []
         for number, swap in enumerate(swaps):
             fault = self._faults[0] if self._faults else None
@@ -283,7 +288,7 @@ class FaultyRegister(FullRegister):
                 answers.append(self._swap(*swap))
             except StoreUnavailable as exc:
                 for later in swaps[number + 1 :]:
-                    self._faults.insert(0, fault)  # `_swap` takes it from the queue again
+                    self._faults.insert(0, fault)
                     with contextlib.suppress(StoreUnavailable):
                         self._swap(*later)
                 return answers + [exc] * (len(swaps) - number)

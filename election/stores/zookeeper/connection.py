@@ -56,7 +56,7 @@ class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc
         """Why there is no socket, for the error message. `create_connection` replaces this text if it fails."""
         self.untrusted = False
         self.tried = threading.Event()
-        """Set once the attempt to connect has ended, whether or not it succeeded."""
+        """Set once the attempt to connect has ended: by `ZooKeeperConnection` on success, and by `spawn` on failure."""
         self._settings = settings
 
     def start(self) -> None:
@@ -129,9 +129,10 @@ class ZooKeeperConnection:
     def open(self) -> None:
         """Connect. Raises `StoreUnavailable`."""
         self.client.start_async()
-        ended = self._handler.tried.wait(self._timeout)
+        attempt_has_ended = self._handler.tried.wait(self._timeout)
         if not self.client.connected:
-            was_closed_by_server = ended and self._handler.sock is not None
+            # If the socket was opened but kazoo gave up without a session, the server has closed it.
+            was_closed_by_server = attempt_has_ended and self._handler.sock is not None
             failure = CLOSED_HINT if was_closed_by_server else self._handler.failure
             raise StoreUnavailable(
                 f"ZooKeeper at {self.address} is unreachable{failure}", permanent=self._handler.untrusted

@@ -74,8 +74,8 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
                 try:
                     with connection.errors():
                         result = work(connection)
-                    name = connection.generation
-                    self._highest_seen[name] = max(self._highest_seen[name], connection.client.last_zxid)
+                    generation = connection.generation
+                    self._highest_seen[generation] = max(self._highest_seen[generation], connection.client.last_zxid)
                     return result
                 except BaseException as exc:
                     holder.disconnect()
@@ -110,28 +110,29 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
 
             # 2. Keep it, unless it is malformed or the servers were rolled back.
             children, stat = stored
-            name = children[0] if len(children) == 1 else ""
-            if RANDOM_ID.fullmatch(name) and not self._was_rolled_back(connection, name):
+            generation = children[0] if len(children) == 1 else ""
+            if RANDOM_ID.fullmatch(generation) and not self._was_rolled_back(connection, generation):
                 break
 
             # 3. Start a new one. If another process is first, go back and check its generation.
-            name = uuid.uuid4().hex
+            generation = uuid.uuid4().hex
             txn = client.transaction()
             # The version check lets only one of several concurrent processes succeed.
             txn.set_data(self._generation_key, b"", version=stat.version)
             for item in children:
                 txn.delete(f"{self._generation_key}/{item}")
-            txn.create(f"{self._generation_key}/{name}")
+            txn.create(f"{self._generation_key}/{generation}")
             if succeeded(*connection.wait([txn.commit_async()])):
                 break
 
-        # 4. Adopt it.
-        if name not in self._highest_seen:
+        # 4. Adopt it. `_highest_seen` holds the highest zxid that this process has seen in each generation.
+        if generation not in self._highest_seen:
             self._last_mzxid.clear()
-            # If an earlier generation reappears, the ensemble was restored.
+            # Only a restore can bring an earlier generation back. No server reaches an infinite zxid, so
+            # `_was_rolled_back` is true for all of them from now on.
             self._highest_seen = dict.fromkeys(self._highest_seen, math.inf)
-        self._highest_seen.setdefault(name, client.last_zxid)
-        connection.generation = name
+        self._highest_seen.setdefault(generation, client.last_zxid)
+        connection.generation = generation
         connection.connected_at = SystemClock().now()
 
     def _was_rolled_back(self, connection: ZooKeeperConnection, generation: str) -> bool:
@@ -196,11 +197,12 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
             generation_changed = False
             for swap, write, results in zip(swaps, writes, connection.wait(sent), strict=True):
                 done = succeeded(results)
+                generation_check, node_write = results[:2]  # the first two operations of `_send`
                 answers.append(ZooKeeperVersion(connection.generation, write) if done else None)
                 if done and swap.expected:
                     self._last_mzxid.pop(swap.name, 0)  # so that the name moves to the end
-                    self._last_mzxid[swap.name] = results[1].mzxid  # the result of `set_data`
-                if is_missing(results[0]):  # the result of checking the generation
+                    self._last_mzxid[swap.name] = node_write.mzxid
+                if is_missing(generation_check):
                     generation_changed = True
             if generation_changed:  # another client started a new generation, or the version is from an earlier one
                 self._holder.get().disconnect()
@@ -208,18 +210,19 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         self._execute(work, retry=False)
 
     def _send(self, connection: ZooKeeperConnection, swap: Swap, write: str) -> Any:
+        """Start one swap's transaction: check the generation, write the node, and replace its child."""
         path = self._path(swap.name)
         data = write.encode() + swap.data
         txn = connection.client.transaction()
-        generation, old = swap.expected or ZooKeeperVersion(connection.generation, "")
+        generation, old_write = swap.expected or ZooKeeperVersion(connection.generation, "")
         txn.check(f"{self._generation_key}/{generation}", _ANY_VERSION)
-        if not old:
+        if not old_write:  # the cell must not exist yet
             txn.create(path, data)
-        elif old.startswith("#"):  # another tool wrote the node
-            txn.set_data(path, data, version=int(old[1:]))
-        else:
+        elif old_write.startswith("#"):  # another tool wrote the node, so compare its data version
+            txn.set_data(path, data, version=int(old_write[1:]))
+        else:  # deleting the child fails if another write came first
             txn.set_data(path, data)
-            txn.delete(f"{path}/{old}")
+            txn.delete(f"{path}/{old_write}")
         txn.create(f"{path}/{write}")
         return txn.commit_async()
 
