@@ -173,15 +173,15 @@ class LoginSource:
             except LoginRejected as rejected:
                 rejection = str(rejected)
                 rejected_login = rejected.login
-                was_tried = not isinstance(rejected, LoginBackingOff)
+                was_tried = not isinstance(rejected, LoginBackingOff)  # the gate does not send a login that backs off
             else:
                 self._has_logged_in = True
                 return connection
             if is_retry:
-                break
+                break  # the second attempt has failed too
             next_login = self._login_after(rejected_login)
             if was_tried and next_login == rejected_login:
-                break
+                break  # the provider still returns the login that the server has just rejected
 
         # 3. Give up. Raise outside of the `except` block, because the driver's error may hold the password.
         message = f"{rejection} (the login is from {OPTION}={self.name})"

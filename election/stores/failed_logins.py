@@ -105,10 +105,11 @@ class LoginGate:
             login = latest_login()
             last = self._rejection
             if last:
+                # If the token that this thread came to send was rejected while it waited, share that rejection.
                 rejected_while_waiting = last is not rejection_on_arrival
                 if rejected_while_waiting and last.login == login_on_arrival:
                     raise LoginRejected(last.message, last.login)
-                # `is`, not `==`: a token that the provider has returned again does not back off.
+                # Back off only for the very same object. If the provider has returned an equal token again, send it.
                 if last.login is login and uptime() < last.retry_at:
                     raise LoginBackingOff(last.message, last.login)
             try:

@@ -44,17 +44,26 @@ def describe_url_error(url: object, exc: Exception) -> object:
     for start, end in _password_spans(text):
         if not _SCHEME.match(text):
             return NOT_A_URL_HINT
-        before = text[:start]
-        if text.startswith("@", end):  # `user:password@host`
-            delimiters = "/?#@:[]"
-        elif "?" in before and re.search(r"[?&]\w+=\Z", before):  # `?password=...`
-            delimiters = "#@&"
-        else:
+        delimiters = _password_delimiters(before=text[:start], after=text[end:])
+        if delimiters is None:
             return NOT_A_URL_HINT
         needs_escaping = rf"[^!-~]|[{re.escape(delimiters)}]"  # anything but visible ASCII, or a delimiter
         if re.search(needs_escaping, text[start:end]):
             return UNESCAPED_PASSWORD_HINT
     return exc
+
+
+def _password_delimiters(before: str, after: str) -> str | None:
+    """Return the characters that a parser would misread in a password between these two parts of a URL.
+
+    Return None if a URL cannot have a password there.
+    """
+    if after.startswith("@"):  # `user:password@host`
+        return "/?#@:[]"
+    follows_option_name = "?" in before and re.search(r"[?&]\w+=\Z", before)  # `?password=`
+    if follows_option_name:
+        return "#@&"
+    return None
 
 
 def _password_spans(text: str) -> list[tuple[int, int]]:
@@ -80,13 +89,14 @@ def _userinfo_password(text: str) -> tuple[int, int] | None:
     at = text.rfind("@")
     if at < start or _FILE.match(text):
         return None
-    if _USER_AT_HOST.match(text, start, at) and "?" in text[start:at]:
-        return None  # the colon starts a port, and the last @ is in an option
+    before_last_at = text[start:at]
+    if _USER_AT_HOST.match(before_last_at) and "?" in before_last_at:
+        return None  # as in `me@db:5432/shop?application_name=a@b`: the colon starts a port, and the @ is in an option
     colon = text.find(":", start, at)
     if colon >= 0:
         return colon + 1, at
     if scheme:  # redis-cli reads `redis://password@host`
-        has_password = scheme[1].startswith(("redis", "valkey")) and "/" not in text[start:at]
+        has_password = scheme[1].startswith(("redis", "valkey")) and "/" not in before_last_at
     else:  # Oracle's tools read `user/password@host`
         has_password = "/" in text[1:at]
     return (start, at) if has_password else None

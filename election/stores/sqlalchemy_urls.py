@@ -15,9 +15,16 @@ _HOST_WITH_PORT = re.compile(r"([\w.-]+):(\d*)")
 _LISTED_HOST_WITH_PORT = re.compile(r"([^:]*):(\d*)")
 """In a list, the host may also be a socket's directory, or empty."""
 _PLUS_BETWEEN_OPTIONS = re.compile(r"(?:^|%20| )-c\+|\+-[c-]|(?:\\|%5[Cc])\+")
-"""After `-c`, before the next option, or after a backslash. Elsewhere it is a plus sign, as in `Etc/GMT+3`."""
+"""Matches a `+` that must stand for a space: after `-c`, before the next option, or after a backslash.
+
+For example, it matches `-c+search_path=shop`, but not `--timezone=Etc/GMT+3`.
+"""
 _PATH_INSIDE_FREE_TEXT = re.compile(r"(?<!\S)(?:-c ?|--)(?:application[_-]name|\w+\.[\w.]+)=\S*?search[_-]path=", re.I)
-"""Options that a server accepts even with `+` for each space, and then without their search path."""
+"""Matches a search path that libpq's reading turns into part of another setting, whose value may be any text.
+
+For example, `--application_name=web+--search_path=shop` connects without an error, with a long application name and
+the default search path.
+"""
 _SELECTS_DATA = ("host", "dbname", "user", "service")
 _MAY_CONTAIN_EQUALS = ("options", "password", "sslpassword")
 """In any other value, libpq is right to reject an `=`: a mistyped `&` may hide `sslmode`."""
@@ -76,17 +83,23 @@ def _decode_plus(name: str, value: str, *, names_driver: bool) -> str:
     if "+" not in value:
         return value
     if name == "options":
-        if not _PLUS_BETWEEN_OPTIONS.search(value):
-            return value
-        if _PATH_INSIDE_FREE_TEXT.search(unquote(value)):
-            raise ValueError(
-                "a + in options= is ambiguous: libpq does not read it as a space, and ignores the search_path. Remove "
-                "the search_path to keep any existing tables, or write %20 to use that schema"
-            )
-    elif not names_driver:
+        return _decode_plus_in_options(value)
+    if not names_driver:
         return value
-    elif name in _SELECTS_DATA:
+    if name in _SELECTS_DATA:
         raise ValueError(f"a + in {name}= is ambiguous. Write %2B for a plus sign, or %20 for a space")
+    return value.replace("+", "%20")
+
+
+def _decode_plus_in_options(value: str) -> str:
+    """Replace every `+` in the value of `options=` if any of them must stand for a space."""
+    if not _PLUS_BETWEEN_OPTIONS.search(value):
+        return value
+    if _PATH_INSIDE_FREE_TEXT.search(unquote(value)):
+        raise ValueError(
+            "a + in options= is ambiguous: libpq does not read it as a space, and ignores the search_path. Remove "
+            "the search_path to keep any existing tables, or write %20 to use that schema"
+        )
     return value.replace("+", "%20")
 
 
@@ -104,12 +117,14 @@ def _check_shared_port(address: str, fields: list[str]) -> None:
     given = re.search(r":(\d+)$", last_host)
     port = given[1] if given else os.environ.get("PGPORT")
     if host_options:
-        # SQLAlchemy uses the default port for all of them, and libpq uses `port`.
-        has_hosts_without_port = "," in host_options[0]
+        # In `//:5433/shop?host=a,b`, libpq uses 5433 for both hosts, and SQLAlchemy uses the default port.
+        is_ambiguous_list = "," in host_options[0]
     else:
-        # The reverse. With a port after any of the first hosts, only libpq can read the list.
-        has_hosts_without_port = bool(first_hosts) and not any(re.search(r":\d+$", host) for host in first_hosts)
-    if has_hosts_without_port and port and port != DEFAULT_PORT:
+        # In `//a,b:5433/shop`, SQLAlchemy uses 5433 for both hosts, and libpq uses the default port for `a`.
+        # Only libpq can read `//a:5432,b:5433/shop`, so that is not ambiguous.
+        first_hosts_have_port = any(re.search(r":\d+$", host) for host in first_hosts)
+        is_ambiguous_list = bool(first_hosts) and not first_hosts_have_port
+    if is_ambiguous_list and port and port != DEFAULT_PORT:
         source = "the port" if given else "$PGPORT"
         raise ValueError(
             f"it is ambiguous whether {source} applies to every host. List all hosts with their ports, as in "

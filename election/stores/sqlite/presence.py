@@ -3,8 +3,9 @@
 A new file may replace one that was deleted under a live leader, so its first election would have to wait out a lease.
 To avoid that, every writer holds kernel locks that outlive the file: shared locks on two bytes of each ancestor
 directory. The first offset is derived from the rest of the path, so any ancestor that survives the deletion reveals the
-writer. Containers may share no such ancestor. The second offset is therefore derived from the file's location on its
-file system, and the creator looks for it in /proc/locks. docs/proof.md has the argument.
+writer. Containers may share no such ancestor. The second offset is therefore derived from the file's *location*: its
+device and its path from the root of that file system, which are the same in every container. The creator looks for that
+offset in /proc/locks. docs/proof.md has the argument.
 
 This needs Linux's open file description locks. Elsewhere nothing is proven, and the first election waits.
 """
@@ -63,8 +64,12 @@ class WriterPresence:
                     lock_type, *_ = _FLOCK.unpack(fcntl.fcntl(directory, _F_OFD_GETLK, probe))
                     locked.append(lock_type != fcntl.F_UNLCK)
                 os.close(directory)
-        if self.is_marked or not locked or any(locked):
-            return True
+        if self.is_marked:
+            return True  # this register is a writer itself
+        if not locked:
+            return True  # no ancestor could be probed, so nothing is proven
+        if any(locked):
+            return True  # another register has marked this path
         location = _locate(self._path)
         return _is_locked_anywhere(location) or _is_open_but_deleted(self._path.resolve(), location)
 
