@@ -1,4 +1,14 @@
-"""The client side of a registry: looks up and calls services, and fails over between providers."""
+"""The client side of a registry: looks up and calls services, and fails over between providers.
+
+A call to a paused or unplugged server could wait forever. So when a server is *lost* (its last offer is evicted),
+`Finder.forget` starts a thread that probes it, and aborts its pending calls if it does not respond.
+
+No lock guards this. `forget` starts no thread if the server has no pending call, or already has a thread, and either
+may be just about to change. It therefore increments `_losses` before it looks, and the other side checks afterwards:
+
+- `_call_once` adds its call to `_pending`, and then starts the probe itself if `_losses` has changed meanwhile.
+- A probe thread that ends leaves `_probed`, and then starts another if `_losses` has changed since its last probe.
+"""
 
 from __future__ import annotations
 
@@ -41,8 +51,8 @@ class Finder:
     """Looks up and calls services. Thread-safe.
 
     Args:
-        probe_timeout: seconds in which a provider that is no longer announced must respond to a probe. Otherwise
-            its pending calls are aborted, unless it has answered within three times as long.
+        probe_timeout: seconds in which a provider that is no longer announced must respond to a probe. Its pending
+            calls are aborted once it has failed a probe and has been silent for three times this long.
         interfaces: interface selectors, or None for all.
         start: starts the registry, which a forked child only does on first use.
     """
@@ -65,9 +75,7 @@ class Finder:
         # The calls that wait for a response. Each dict operation is atomic, so there is no lock.
         self._pending: dict[Call, Address] = {}
         self._probed: set[Server] = set()  # the servers that have a probe thread
-        # `forget` probes a lost server only if it has pending calls, so it misses a call that is just starting. It
-        # therefore counts each loss first. A thread that sees the count change across its own step starts the probe.
-        self._losses = 0
+        self._losses = 0  # how often `forget` has lost any server; see the module's docstring
 
     def receive(self, offer: Offer, source: str, verified: bool) -> None:
         """Add another process's offer to the view, with the addresses at which this host can reach it.
@@ -101,7 +109,8 @@ class Finder:
         if source:
             return is_this_host(source)
         if not all(map(is_loopback, offer.hosts)):
-            return all(map(is_this_host, offer.hosts))  # bridges give many hosts one common address
+            # One common address proves nothing: many hosts have the same one on a local bridge, such as Docker's.
+            return all(map(is_this_host, offer.hosts))
         # A provider that only has loopback announces itself only in a ring or store on its own host.
         return not self.transport.hosts or any(map(is_this_host, self.transport.hosts))
 
@@ -246,11 +255,11 @@ class Finder:
                 losses_seen = self._losses
                 pause = self.probe_timeout
                 if not self._responds(address, (ConnectionLost,)):
-                    self.lost(address)
-                    # The seconds that the server has left to answer, counted from its last answer.
-                    patience = EXPIRY_HEARTBEATS * self.probe_timeout - self.client._pool.silence(server)
-                    if patience > 0:
-                        pause = min(pause, patience)
+                    self.lost(address)  # if this increments `_losses`, that only causes one more probe
+                    silent_seconds = self.client._pool.silence(server)
+                    seconds_left_to_answer = EXPIRY_HEARTBEATS * self.probe_timeout - silent_seconds
+                    if seconds_left_to_answer > 0:
+                        pause = min(pause, seconds_left_to_answer)
                     else:
                         self._abort_calls(server)
                 if not self._has_pending_calls(server):
@@ -258,7 +267,7 @@ class Finder:
                 threading.Event().wait(pause)
         finally:
             self._probed.discard(server)
-        # A call that started after our last check saw the server in `_probed`, and so started no probe of its own.
+        # While the server was in `_probed`, no other thread could start a probe, so start any that is now due.
         if self._may_be_lost(server, losses_seen):
             self._probe(server)
 

@@ -95,7 +95,10 @@ class HealthMonitor:
         """Start checking, and return the result of the first check: why it failed, or an empty string.
 
         Returns `NOT_CHECKED_YET` if the check may be waiting for the caller. A web worker that registers during its
-        start-up already has a listening socket, but accepts no connection until `register` returns.
+        start-up already has a listening socket, but accepts no connection until `register` returns. A check
+        that connects to it would wait for `register`, and `register` for the check. The sign of this is a connection
+        in the backlog of one of this process's sockets. Without /proc, any slow check of an address is assumed to be
+        waiting like that.
         """
         threading.Thread(target=self._run, name=f"health check of {self._service}", daemon=True).start()
         while not self._checked.wait(STARTUP_POLL_SECONDS):

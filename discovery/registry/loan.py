@@ -170,7 +170,10 @@ class Loan(Generic[T]):
                 self._in_use.release()
 
     def _finish(self, kind: object, error: object) -> None:
-        """Return the loan, and raise `LoanLost` if it ended before its block."""
+        """Return the loan, and raise `LoanLost` if it ended before its block.
+
+        `kind` and `error` are the class and the instance of the exception that is leaving the block, or None.
+        """
         try:  # look before `_return`, after which `remaining` is always 0
             is_caused_by_loss = self._is_caused_by_loss(error)
             ended = self.remaining() == 0
@@ -200,7 +203,7 @@ class Loan(Generic[T]):
 
     def _return(self) -> None:
         self._returned.set()
-        self._stream.close()  # this usually ends the loan first; the call makes sure of it
+        self._stream.close()  # this usually ends the loan first; `_give_back` makes sure of it
         try:
             self._give_back(self.lost.is_set())
         except Exception as error:  # noqa: BLE001 - a remote error must not fail a block that succeeded
@@ -221,7 +224,12 @@ class Loan(Generic[T]):
         await self._return_async(None, kind, error)
 
     async def _return_async(self, entering: Future[T] | None, kind: object, error: object = None) -> None:
-        """Return the loan, unless `entering` fails. Cancellation is deferred until the owner has it back."""
+        """Return the loan, as `__exit__` does. Cancellation is deferred until the owner has it back.
+
+        Args:
+            entering: None if the loan has been entered. Otherwise the result of an `__enter__` that may still be
+                running, which is waited for. If that fails, there is no loan to return.
+        """
 
         def give_back() -> None:
             if entering is None or entering.exception() is None:

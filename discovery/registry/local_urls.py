@@ -90,7 +90,8 @@ def with_written_host(url: str, host: str) -> str:
 def probe_scope(url: str, hosts: Sequence[str], known: Scope | None = None) -> Scope | None:
     """Return from where the server at one of this host's URLs can be reached, or None while that is unknown.
 
-    A server sees at most two connections, without data: only attempts that were refused are ever repeated.
+    A server sees at most two connections, without data: one over loopback, and one at this host's network address.
+    Once either has succeeded, `known` keeps it from being repeated.
 
     Args:
         url: the registered URL.
@@ -107,7 +108,8 @@ def probe_scope(url: str, hosts: Sequence[str], known: Scope | None = None) -> S
         return "host"
     if local.wildcard:
         return "network"
-    is_listening = known == "host" or _accepts(local.host.strip("[]"), local.port)
+    was_reached_over_loopback = known == "host"
+    is_listening = was_reached_over_loopback or _accepts(local.host.strip("[]"), local.port)
     if not is_listening:
         return None  # it has not started yet, or does not use TCP
     if _accepts(local.choose(hosts), local.port):

@@ -27,7 +27,8 @@ class Protection:
         key: the shared key for calls, if any.
         signing_key: signs this process's announcements. Empty for none.
         accepted_keys: the keys that other processes may sign announcements with.
-        required_signature: `accepted_keys`, or empty to accept all announcements, as during a rolling upgrade.
+        required_signature: the keys of which one must have signed an announcement. This is `accepted_keys`, or an
+            empty list to accept all announcements, as during a rolling upgrade.
         has_weak_secret: whether a short secret signs announcements in place of the shared key.
         ring_key: the key for the connection to a ring. It is optional, because a ring cannot forge a signature.
         client, server: create a `Client` or a `Server` with these settings.
@@ -52,6 +53,7 @@ class Protection:
         self.has_weak_secret = key is not None and 0 < len(secret) < MIN_KEY_BYTES
         if self.has_weak_secret:
             log.warning("%s: %s", WEAK_SECRET_PROBLEM, WEAK_SECRET_REMEDY)
+        # Below, "" means no key. None would mean `$POLITICS_SHARED_KEY`, even if the caller has turned that off.
         self.ring_key: KeySetting = replace(key, required=False) if key else ""
         self.client = partial(Client, tls=client_tls(tls), shared_key=key or "")
         self.server = partial(Server, access=access, tls=tls, shared_key=key or "")

@@ -2,6 +2,9 @@
 
 No lock is held while waiting to see whether a name is free. The name is first reserved within the process, so a second
 thread that registers it fails immediately.
+
+The name that is claimed is the service's. `Offer.key` combines it with the device, if there is one. `Offer.name` is
+something else: the random *announcement name*, which is new for each registration.
 """
 
 from __future__ import annotations
@@ -39,9 +42,11 @@ SLOW_REPLY_ANNOUNCEMENTS = 200
 RIVAL_WAIT_SECONDS = 0.05
 """How long a registry waits, after announcing a name, for a rival that claimed it concurrently.
 
-The smaller announcement name wins a tie. A registry skips the wait by choosing a name that sorts first. It only does so
-while an earlier offer of its own has passed the wait and it is the only provider in its app. A rival that starts now
-must still listen first, and will see the claim.
+If there is one, the offer whose announcement name sorts first wins.
+
+A registry skips the wait if one of its current offers has passed it, and no other registry provides anything in its
+app. It then chooses an announcement name that sorts first, so a concurrent rival, which does wait, loses the tie. A
+rival that starts later listens before it claims anything, and so sees that the name is taken.
 """
 FAST_CLAIM_GAP_SECONDS = 0.0007
 """Paces claims that skip the wait, so that no announcement sits in a send queue while a rival is listening."""
@@ -71,8 +76,10 @@ class Publisher:
         listen: float = LISTEN_SECONDS,
     ) -> None:
         self.offers: dict[str, Offer] = {}  # by `Offer.key`, like the other dicts and sets
-        self.announced: set[str] = set()  # the names of their announcements
-        self._latest: Offer | None = None  # the most recently added offer, even if it has been withdrawn
+        self.announced: set[str] = set()  # their announcement names
+        # The most recently added offer, even if it has been withdrawn. It shows that this registry has registered
+        # something, and it carries the owner ID that all our offers share.
+        self._latest: Offer | None = None
         self._owner = DeviceOwner(server)
         self.loans = self._owner.queue
         self.listen = listen
@@ -85,7 +92,7 @@ class Publisher:
         self._heartbeat = heartbeat
         self._established = ""  # the name of our last announcement that passed the wait for rivals
         self._last_fast_claim_at = 0.0  # a fast claim is one that skips that wait
-        self._claimed: set[str] = set()  # names that are being registered now
+        self._claimed: set[str] = set()  # the keys that are being registered now
         self._served: dict[str, Address | None] = {}  # None for a `url=` service
         self._cleanups: dict[str, Callable[[], object]] = {}  # see `when_removed`
         self._unique: set[str] = set()  # services registered without `shared`
@@ -235,8 +242,12 @@ class Publisher:
             raise _closed_error(service_url)
 
     def _discover_providers(self, service_url: ServiceURL, shared: bool) -> None:
-        """Wait until the view has the other providers of a name. For shared names, only the first one waits."""
-        if shared and self._latest is not None:
+        """Wait until the view has the other providers of a name.
+
+        A shared service skips the wait, unless it is the first service that this registry registers.
+        """
+        has_registered_before = self._latest is not None
+        if shared and has_registered_before:
             return
         listen_seconds = self.listen
         if shared:
@@ -249,6 +260,7 @@ class Publisher:
     def _is_uncontested(self, app: str) -> bool:
         """Return whether a claim may skip the wait for rivals. See `RIVAL_WAIT_SECONDS`."""
         has_established_offer = self._established in self.announced
+        # Our offers all belong to this app, and `_announce` puts them in the view. Any surplus is another registry's.
         is_only_provider = self._view.count(app) <= len(self.offers)
         return has_established_offer and is_only_provider
 
@@ -282,25 +294,36 @@ class Publisher:
                 )
 
     def _publish(self, draft: Offer, target: Any, unhealthy: str | None, *, skip_wait: bool) -> Offer:
-        """Serve `target`, complete `draft` with a name and addresses, and announce it."""
+        """Serve `target`, complete `draft` with an announcement name and addresses, and announce it.
+
+        Args:
+            target: the object to serve, or None for a `url=` service.
+            unhealthy: None if the service has no health check. Otherwise why the check failed, or "" if it passed.
+        """
         key = draft.key
-        endpoint = draft.service.url
+        given_url = draft.service.url  # empty for an object
+        has_health_check = unhealthy is not None
         history = self._owner.read_history(draft)
         with self._lock:
             if self._closed.is_set():
                 raise _closed_error(draft.service_url)
+
+            # 1. Serve the object, and complete the offer.
             self._server.start()
             address = None if target is None else Address.parse(self._server.serve(target))
-            service = draft.service._replace(url=endpoint or str(address))
+            service = draft.service._replace(url=given_url or str(address))
             name = _new_announcement_name(wins_ties=skip_wait)
             self._served[key] = address
             offer = replace(draft, name=name, service=service, unhealthy=unhealthy or "")
-            # Lend before announcing, since a borrower may call immediately.
-            lent = endpoint if target is None else target
-            mine = self._owner.add(offer, lent, address, partial(self._change, key), history)
+
+            # 2. Make it lendable before announcing it, since a borrower may call immediately.
+            url_or_object = given_url if target is None else target
+            mine = self._owner.add(offer, url_or_object, address, partial(self._change, key), history)
             self._latest = mine
+
+            # 3. Announce it, or undo both steps.
             try:
-                if unhealthy is not None:  # it has a health check, so raise now unless the longest reason would fit
+                if has_health_check:  # raise now unless the longest reason for a failure would fit
                     largest = replace(mine, unhealthy="-" * MAX_REASON_BYTES)
                     beacon.pack(largest.properties(self._secret, time.time()))
                 with self._announcing:

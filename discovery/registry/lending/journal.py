@@ -103,7 +103,11 @@ def _digest(text: str) -> str:
 
 
 def _encode(record: LoanRecord) -> bytes:
-    """Encode a record. The expiry is an integer, so a renewal has enough bytes to overwrite the old record."""
+    """Encode a record.
+
+    `Journal.update` overwrites the file without truncating it, so a renewal must never be shorter than the old record.
+    The expiry is therefore an integer: unlike a float, it never loses digits as it grows.
+    """
     fields = {"v": FORMAT_VERSION, **record._asdict(), "expires_ms": math.ceil(record.expires * 1000)}
     del fields["expires"]
     return json.dumps(fields).encode()

@@ -128,7 +128,10 @@ class Borrower(Stream):
 
     def cancel(self) -> None:
         """Handle the end of the borrower's connection. A confirmed loan ends only if the borrower closed it."""
-        self._queue.end(self, unless_confirmed=not self.left)
+        if self.left:  # the server saw the borrower close the connection
+            self._queue.end(self)
+        else:  # the network may have failed, so the borrower may still be using the device
+            self._queue.end(self, unless_confirmed=True)
 
     def disconnect(self) -> None:
         """Close the borrower's connection, which tells it immediately that the loan is lost."""
@@ -268,11 +271,14 @@ class LoanQueue:
                 journal.create(loan_id, record)
             else:
                 journal.update(loan_id, record)
-            # If `end` ran during the write, we may have recreated the record that it deleted. `remove` also ends a
-            # loan, but sets an error and wants the record kept.
-            if borrower.ended.is_set() and borrower.error is None:
+            # If `end` ran during the write, we may have recreated the record that it deleted. After `remove`, the
+            # record must stay for the device's next owner. Only `remove` sets an error.
+            was_ended_without_removal = borrower.ended.is_set() and borrower.error is None
+            if was_ended_without_removal:
                 journal.delete(loan_id)
-            self._check_running(borrower)  # a successor may have read the journal before the write
+            # The next owner may have read the journal before this write, and would not honor the renewal. So if the
+            # loan has ended meanwhile, the borrower must not be told that it was renewed.
+            self._check_running(borrower)
 
     def give_back(self, key: str, address: str) -> int:
         """End the loan at `address`, which a previous owner may have granted.
@@ -346,6 +352,7 @@ class LoanQueue:
         A reservation does not end them, because its borrower may take another owner's device instead.
         """
         if not borrower.client or borrower.client != device.last_client:
+            # The earlier client's generators refer to the old guard. Once it has `lent_to`, they raise `LoanLost`.
             device.guard.lent_to = rules.describe_successor(device.last_client, borrower.client)
             device.guard = StreamGuard()
             device.last_client = borrower.client
@@ -360,7 +367,11 @@ class LoanQueue:
         threading.Thread(target=self._expire, args=(borrower,), name=f"loan of {device.key}", daemon=True).start()
 
     def _expire(self, borrower: Borrower) -> None:
-        """End a reservation or loan that is not renewed in time. Confirming a short loan moves `expires` earlier."""
+        """End a reservation or loan that is not renewed in time.
+
+        Each wait lasts at most `ttl`. If that is shorter than a reservation, confirming moves `expires` earlier, and
+        nothing wakes this thread.
+        """
         while not borrower.ended.wait(min(borrower.expires - uptime(), borrower.ttl)):
             with self._lock:  # a renewal either precedes this check or fails
                 is_expired = borrower.expires <= uptime()

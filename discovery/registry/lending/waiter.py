@@ -68,6 +68,12 @@ class LoanRequest:
     """One request to one owner, sent from a separate thread. It sets `wakeup` once it has an `outcome`.
 
     If all devices are on loan, it waits in the owner's queue if `queues` is true. Otherwise it is a *try*, and fails.
+
+    Its thread moves it through these states:
+
+    1. Sent: `accepted` is false, and `outcome` is None.
+    2. Accepted: the owner has responded, but has not reserved a device yet. `outcome` is still None.
+    3. Finished: `outcome` is a `Reservation`, or the exception that ended either earlier state.
     """
 
     def __init__(self, client: Client, offers: Sequence[Offer], terms: Terms, wakeup: Wakeup, *, queues: bool) -> None:
@@ -204,7 +210,7 @@ class LoanWaiter:
                 request.close()
 
     def _timeout_error(self, owners: dict[str, list[Offer]], where: str) -> Exception:
-        """Return the error that best explains why the wait has failed."""
+        """Return the error that best explains why the wait has failed. Each of `owners` must have a request."""
         # 1. No owner has ever responded.
         if not self._owner_responded:
             for owner, request in self._requests.items():
@@ -253,7 +259,7 @@ class LoanWaiter:
             elif request.accepted:
                 self._unreachable.pop(owner, None)
             if isinstance(outcome, Reservation):
-                return self._confirm(owner, outcome)
+                return self._confirm(owner, outcome)  # it changes `_requests`, so this loop must not continue
             if outcome is not None and not isinstance(outcome, _TRANSIENT_ERRORS):
                 raise outcome
         return None
@@ -280,17 +286,22 @@ class LoanWaiter:
         if any(_is_try(request) and now < request.sent_at + STAGGER_SECONDS for request in self._requests.values()):
             return
 
-        # 2. Ask for the devices that were not requested yet, with one try at a time.
+        # 2. Try one owner with devices that were not requested yet. An owner that appears late gets no try, unless
+        # there is no time left to queue.
         has_time = now < deadline
         is_discovery_over = now >= self._started_at + rules.DISCOVERY_SECONDS
-        queues = is_discovery_over and has_time  # an owner that appears this late gets no try first
-        for owner, offers in owners.items():
-            if self._is_new(owner, offers):
-                self._request(owner, offers, queues=queues)
-                if not queues:
-                    return
+        skips_tries = is_discovery_over and has_time
+        new_owners = [owner for owner, offers in owners.items() if self._is_new(owner, offers)]
+        if new_owners and not skips_tries:
+            first = new_owners[0]
+            self._request(first, owners[first], queues=False)
+            return
 
-        # 3. Queue at each owner whose last request has failed.
+        # 3. Queue at the late owners. After this, every owner has a request.
+        for owner in new_owners:
+            self._request(owner, owners[owner], queues=True)
+
+        # 4. Queue at each owner whose last request has failed.
         for owner, offers in owners.items():
             request = self._requests[owner]
             may_retry = isinstance(request.outcome, Exception) and now >= request.sent_at + RETRY_SECONDS
@@ -318,7 +329,7 @@ class LoanWaiter:
 
 
 def _is_try(request: LoanRequest) -> bool:
-    """Return whether a request does not queue, and has not failed."""
+    """Return whether a request is a try that is still pending or has reserved a device."""
     return not request.queues and not isinstance(request.outcome, Exception)
 
 
