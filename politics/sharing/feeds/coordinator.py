@@ -127,30 +127,35 @@ class FeedCoordinator(Coordinator):
         self._source_ended = state.source_ended
         self._buffered_bytes = 0
         self._largest_item = 0
-        # No item is read into the table before this time; see `FeedState.lost`.
+        # No item is read into the table before this time, or 0.0 if there is no such wait. See `FeedState.lost`.
         self._grows_at = clock.now() + timeout if state.lost else 0.0
         self._room_available = threading.Event()  # wakes the source thread
         self._local_consumers = set[str]()  # consumers in this process
-        self._requeued = list[str]()  # failed items that the changed source will yield a second time
+        self._requeued = list[str]()  # payloads that `_add` skips, because `_renumber` has queued them already
         self._reducing = threading.Lock()  # serializes calls of `reduce`
 
     def state(self) -> FeedState:
         """Return the state to record, and forget the source positions of the items that it shows as done."""
         with self._lock:
+            # 1. Find the first unfinished item. The next feeder resumes there, so its position must be known.
             progress = self._table.progress()
             if progress.mark > self._table.size:  # workers finished items that this feeder has not reread yet
                 progress = progress.since(self._table.size)
+
+            # 2. Forget the positions before it.
             while self._first < progress.mark:
                 del self._positions[self._first]
                 self._first += 1
+
+            # 3. Collect the other fields.
             complete: bool | str = self._table.complete  # see `FeedState.complete`
             if isinstance(self.error, CannotTravel) and self._table.all_done:
                 complete = str(self.error)[:MAX_REASON_CHARS]
             local_items = list[int]()
             for consumer in self._local_consumers & self._table.sessions.keys():
                 local_items += self._table.sessions[consumer].fences.keys()
-            has_caught_up = self._table.size >= progress.assigned  # with what earlier feeders had read and assigned
-            newest = self._positions[self._table.size] if has_caught_up else self._newest
+            has_read_all_assigned_items = self._table.size >= progress.assigned
+            newest = self._positions[self._table.size] if has_read_all_assigned_items else self._newest
             return FeedState(
                 progress,
                 self._positions[progress.mark],
@@ -220,7 +225,11 @@ class FeedCoordinator(Coordinator):
             return self._table.complete or (self.error is not None and self._table.all_done)
 
     def _apply_outcomes(self, consumer: str, finished: FinishedItems) -> None:
-        """Count each failure and reduce each result, then record the outcomes of the items that have not failed."""
+        """Count each failure and reduce each result, then record the outcomes of the items that have not failed.
+
+        A loop in this process calls this on its own thread, where Ctrl-C can interrupt it. The outcomes settled until
+        then are still recorded, so that their results are not reduced again.
+        """
         settled = []
         reserved = None  # the item that is unassignable until we are through with it; `except` frees it again
         try:
@@ -242,9 +251,9 @@ class FeedCoordinator(Coordinator):
                     error = self._reduce_result(number, encoded_result)
                 if error:
                     self._fail(number, consumer, error)
-                    reserved = None
+                    reserved = None  # only now, because `_fail` is what ends the reservation
                 else:
-                    reserved = None
+                    reserved = None  # first, or an interrupt could both fail the item and record it as done
                     settled.append(entry)
         except BaseException:
             # Ctrl-C or a SIGTERM handler interrupted a loop in this process, which will resend the result.
@@ -286,6 +295,7 @@ class FeedCoordinator(Coordinator):
                     self._reduce(unpack(result))
         except BaseException as exc:
             user_code_failed()
+            # Only on the main thread can this be Ctrl-C or a signal handler's exit. Elsewhere `reduce` raised it.
             if not isinstance(exc, Exception) and threading.current_thread() is threading.main_thread():
                 raise
             log.exception("%s: reduce() failed for the result of item %d", self.lease_term.name, number)
@@ -488,7 +498,9 @@ class FeedCoordinator(Coordinator):
             delay = self._grows_at - self._clock.now() if self._grows_at else 0.0
             with self._lock:
                 has_room = self._buffered_bytes < READ_AHEAD_BYTES or not self._table.data
-                if delay <= 0 and has_room and self._table.grow(READ_AHEAD_ITEMS):
+                may_grow = delay <= 0 and has_room
+                has_grown = may_grow and self._table.grow(READ_AHEAD_ITEMS)  # the table refuses if it is full
+                if has_grown:
                     self._positions[number + 1] = position
                     # After a failover, the item may be done already, or have been read as a requeued one.
                     if not self._table.is_done(number) and number not in self._table.data:

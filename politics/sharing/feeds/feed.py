@@ -49,7 +49,8 @@ class Feed:
     """The context manager that `feed` returns. It campaigns during its `with` block, and feeds while it is the leader.
 
     Forking inside the block is safe. A child forked while another thread is importing a module can never import that
-    module, so everything needed to connect to a store is imported beforehand.
+    module, so everything needed to connect to a store is imported beforehand. That includes `encodings.idna`, which
+    Python would otherwise import when it first resolves a host name.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class Feed:
         self._clock = SystemClock()
         self._endpoint = Endpoint()
         self._is_feeder = threading.Event()  # set while this process is the feeder
+        # Open the store here, and give the leader loop the open register in place of `store` and `servers`.
         self._store = options.get("store")
         self._register = find_store(self._store, options.pop("servers", None))
         options["store"] = self._register
@@ -144,8 +146,8 @@ class Feed:
         self._known = start
         is_finished = start.complete is True  # text instead means that the feed stopped with an error
         if is_finished:
-            was_finished_from_start = self._metadata is None
-            if was_finished_from_start:
+            has_campaigned = self._metadata is not None
+            if not has_campaigned:  # the feed was finished before this process started
                 message = "%s: this feed has already finished (%d items%s); use a new name for new items"
                 dead_letters = f", {start.dead_letters} dead-lettered" if start.dead_letters else ""
                 log.warning(message, self._leader_loop.group, start.progress.mark, dead_letters)
@@ -248,9 +250,11 @@ def feed(
     every process. It may omit items that are done. A finished feed stays finished: use a new name for new items.
 
     A poison item cannot take down every worker. Once it has ended two loops, it goes only to loops that start later,
-    and is dead-lettered early if none starts within two leases. A crash counts as an attempt; `break`, `return`, Ctrl-C
-    and `sys.exit()` do not. If the iterator outlives its `for` statement, as in `numbered = enumerate(work)`, an
-    exception cannot be told from a `break`: put the loop's body in `with work:` (see `Items`), where it always counts.
+    and is dead-lettered early if none starts within two leases.
+
+    An exception or a crash counts as an attempt. `break`, `return`, Ctrl-C and `sys.exit()` do not. If the iterator
+    outlives its `for` statement, as in `numbered = enumerate(work)`, an exception looks like a `break`. In that case
+    put the loop's body in `with work:` (see `Items`), where an exception always counts.
 
     Every loop raises if an item cannot be serialized, or if the source calls `sys.exit()`, yields nothing because of a
     bug, or is a generator object that fails (pass its function instead). Restart the script to resume. Other source

@@ -37,7 +37,7 @@ log = logging.getLogger("politics")
 
 MAX_BATCH_ITEMS = 512
 FIXED_FEEDER_WAIT_POLLS = 10
-"""How long a new loop waits for a fixed feeder to take over a feed that stopped with an error."""
+"""If a feed has stopped with an error, a new loop waits this long for a feeder in which the bug has been fixed."""
 
 
 class Items:
@@ -205,10 +205,12 @@ class ItemWorker:
         # An error that was already recorded when the loop started may have been fixed, so a new feeder gets a chance.
         feeder_changed = fence != self._first_fence
         waited_for_fix = waited > FIXED_FEEDER_WAIT_POLLS * self._policy.poll
-        is_feeder_overdue = waited > 1.5 * self._policy.ttl
+
+        is_feeder_overdue = waited > 1.5 * self._policy.ttl  # an election would have ended by now
         address = ""
         if record and record.state is State.HELD:
             address = decode_address(record.note, COORDINATOR_KEY)
+
         # `complete` is True after the last item, or the text of the error that stopped the feed.
         if state.complete is True:
             self.consumer.close()

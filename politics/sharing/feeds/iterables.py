@@ -58,7 +58,11 @@ def as_source(source: Any) -> Source:
 
 @dataclass(frozen=True, slots=True)
 class Landmarks:
-    """The items by which a new feeder recognizes the previous feeder's range of unfinished items."""
+    """The items by which a new feeder recognizes the previous feeder's range of unfinished items.
+
+    An item's *index* counts from 1, so it equals the position after the item. Its *number*, which
+    `CountedSource.items` takes, counts from 0.
+    """
 
     done: int
     """The number of items before that range."""
@@ -128,7 +132,8 @@ def _shift_of_unfinished(landmarks: Landmarks, scan: Scan) -> int:
             "a feed's source has %d new item(s) among its first %d, which count as done; add items only at the end"
         )
         warn_once(log, message, start_shift, landmarks.done + start_shift)
-    if end_shift is None and start_shift != 0:  # nothing shows that the range has changed inside
+    # The end may have moved beyond the items that were scanned. `resumed` looks for it again, at the new place.
+    if end_shift is None and start_shift != 0:
         return start_shift
     if end_shift != start_shift:
         raise _restart_at(landmarks.done + start_shift)
@@ -139,7 +144,8 @@ def _check_length(landmarks: Landmarks, scan: Scan) -> None:
     """Raise like `CountedSource.resumed` if the source has fewer items than the previous feeder read."""
     if scan.length >= landmarks.read:
         return
-    if 0 < scan.length <= landmarks.read - landmarks.done:  # at least as many are missing as were done
+    # A source may omit its finished items. If it is short enough for that, feed all that it still has.
+    if 0 < scan.length <= landmarks.read - landmarks.done:
         raise _restart_at(0)
     raise CannotTravel(
         f"The source has {scan.length} items now but had at least {landmarks.read}. "
@@ -218,12 +224,13 @@ class CountedSource(Source):
 
     def _scan(self, landmarks: Landmarks) -> Scan:
         """Read as many items as the previous feeder did, and look for the landmarks among them."""
-        first = min(landmarks.done, self.oldest)
-        items = self.items(first)
+        # Start as early as the source allows. If it no longer has the first unfinished item, `items` raises.
+        skipped_count = min(landmarks.done, self.oldest)
+        items = self.items(skipped_count)
         indexes: dict[int | None, list[int]] = {checksum: [] for checksum in landmarks.checksums.values()}
         unfinished = []
-        index = first
-        for index, item in enumerate(itertools.islice(items, landmarks.read - first), first + 1):
+        index = skipped_count
+        for index, item in enumerate(itertools.islice(items, landmarks.read - skipped_count), skipped_count + 1):
             if index > landmarks.done:
                 unfinished.append(item)
             checksum = item_checksum(item)

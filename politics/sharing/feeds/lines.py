@@ -120,7 +120,7 @@ class LineSource(Source):
                     for found in self._items(file, offset, last_checksum):
                         if found:
                             _, after = found
-                            offset = after
+                            offset = after  # a `CheckedPosition` is an int
                             last_checksum = after.checksum
                         yield found
                 except FileChanged:
@@ -187,7 +187,8 @@ class LineSource(Source):
         The size includes the last newline, which `raw` lacks.
         """
         while True:
-            if 6 * len(raw) + 5 <= MAX_ITEM_BYTES:  # JSON needs at most six characters per byte
+            largest_json_size = 6 * len(raw) + 5  # six characters per escaped byte, plus the enclosing list
+            if largest_json_size <= MAX_ITEM_BYTES:
                 return _decode_lines(file, raw, first=offset == 0), len(raw) + 1
             if len(raw) <= MAX_ITEM_BYTES:
                 decoded = _decode_lines(file, raw, first=offset == 0)
@@ -228,11 +229,12 @@ def _decode_lines(file: TextFile, raw: bytes, *, first: bool) -> JoinedLines | l
     text = file.decoded(raw)
     if first:
         text = text.lstrip("\0").removeprefix("\ufeff")
+    # Keep the text in one piece if its lines end in "\n", it has no NULs to strip, and decoding kept every newline.
     if file.newline == b"\n" and "\0" not in text and text.count("\n") == raw.count(b"\n"):
         if "\r" in text:  # doubled if CSV was written on Windows without newline=""
             text = text.replace("\r\r\n", "\n").replace("\r\n", "\n").rstrip("\r")
         return JoinedLines(text)
-    # Decode line by line: an invalid byte may have swallowed a newline.
+    # Otherwise decode line by line, so that an invalid byte cannot swallow a newline.
     lines = [file.decoded(line) for line in raw.split(file.newline)]
     lines = [line.rstrip("\r").lstrip("\0") for line in lines]
     if first:

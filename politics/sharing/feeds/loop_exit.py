@@ -18,7 +18,7 @@ from politics.sharing.feeds.attempts import describe_error
 RERAISE_OPCODE = dis.opmap["RERAISE"]
 YIELD_OPCODE = dis.opmap["YIELD_VALUE"]
 _EXIT_TYPES = [KeyboardInterrupt, SystemExit]
-"""A list, because a collection would untrack a tuple, whose references would then seem to belong to no object."""
+"""A list, because the garbage collector may stop tracking a tuple. `gc.get_referrers` would then not find it."""
 
 
 def count_exit_references() -> list[int]:
@@ -47,8 +47,9 @@ def _count_references_from_objects(target: object) -> int:
 def _traceback_in_flight(frame: FrameType) -> TracebackType | None:
     """Return the traceback of the exception that is leaving `frame`, if any.
 
-    An exception that was handled earlier points to another instruction. So does one that a `finally` or `with` block
-    is passing on, but then the current instruction is RERAISE.
+    That traceback points to the frame's current instruction, unlike those of exceptions that were handled earlier.
+    But while a `finally` or `with` block passes an exception on, its traceback still points to where it was raised.
+    The current instruction is then RERAISE, and any traceback of the frame counts.
     """
     instruction = frame.f_lasti
     is_reraising = frame.f_code.co_code[instruction] == RERAISE_OPCODE
@@ -71,12 +72,13 @@ def loop_exit_error(frame: FrameType | None, before: list[int]) -> str:
         trace = _traceback_in_flight(frame)
         if trace is None:
             return ""
+        # In Python 3.11 this finds None, because an exception in flight does not refer to its traceback.
         error = next((referrer for referrer in gc.get_referrers(trace) if isinstance(referrer, BaseException)), None)
         was_raised_at_yield = frame.f_code.co_code[trace.tb_lasti] == YIELD_OPCODE
         if isinstance(error, GeneratorExit) or (error is None and was_raised_at_yield):
             frame = frame.f_back  # the loop is in a generator, that is itself being closed
             continue
-        if error is None:  # in Python 3.11, an exception in flight does not refer to its traceback
+        if error is None:  # only the reference counts can reveal Ctrl-C or `sys.exit`
             is_exiting = any(now > then for now, then in zip(count_exit_references(), before, strict=True))
             if is_exiting:
                 return ""

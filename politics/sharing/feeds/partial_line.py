@@ -43,7 +43,7 @@ class PartialLine:
             self._size = status.st_size
             self._since = started_at
         # An old file needs no quiet period, but a repeated check waits anyway, so that the caller does not spin.
-        is_repeated_check = self._since < started_at
+        is_repeated_check = self._since < started_at  # an earlier call has seen the same size
         if is_repeated_check or time.time() - status.st_mtime < OLD_FILE_SECONDS:
             while uptime() < started_at + QUIET_SECONDS:
                 time.sleep(POLL_SECONDS)
@@ -56,7 +56,9 @@ class PartialLine:
             message = "%s: waiting for the rest of the last line; process %d has the file open for writing"
             log.warning(message, self._file.name, max(writers))
             self._warned = True
-        return os.getpid() in writers and uptime() - self._since >= OWN_WRITER_WAIT_SECONDS
+        if os.getpid() not in writers:
+            return False
+        return uptime() - self._since >= OWN_WRITER_WAIT_SECONDS
 
 
 def _writers(file: IO[bytes]) -> set[int]:

@@ -164,9 +164,11 @@ class RowSource(Source):
                     return
 
     def _check_order(self, connection: Any, found: Sequence[Any]) -> None:
-        """Raise `CannotTravel` if a row comes before one whose key the database considers lower.
+        """Raise `CannotTravel` if the rows are not in ascending order.
 
-        Python can only raise the suspicion, because a database may sort text by a collation, and UUIDs by their fields.
+        Python cannot decide that alone, because a database may sort text by a collation, and UUIDs by their fields. So
+        if "b" comes before "a", we query the rows after "a". If "b" is among them, the database agrees that it is
+        greater, and the order is wrong.
         """
         suspect = _first_descent([_key(row) for row in found])
         if suspect is None:
@@ -178,16 +180,21 @@ class RowSource(Source):
 
     def _initial_key(self, connection: Any) -> Any:
         """Return 0, or "" for text keys: MySQL would compare those with 0 as numbers and skip some rows."""
+        # 1. Try 0, and keep it if the first row shows that "" would be no better.
         found = self._fetch(connection, 0)
         if found:
             first_key = _key(found[0])
-            if not isinstance(first_key, str | bytes) or not first_key:  # "" would skip an empty key
+            if not isinstance(first_key, str | bytes):
                 return 0
+            if not first_key:  # starting after "" would skip this empty key
+                return 0
+
+        # 2. That found text or nothing, so try "".
         with contextlib.suppress(Exception):  # other databases refuse to compare numbers with text
             text_rows = self._fetch(connection, "")
             if text_rows and isinstance(_key(text_rows[0]), str | bytes):
                 return ""
-        connection.rollback()
+        connection.rollback()  # in PostgreSQL, a refused query blocks the rest of its transaction
         return 0
 
     def _fetch(self, connection: Any, last: Any) -> list[Any]:
@@ -261,11 +268,15 @@ def collation_key(key: Any) -> Any:
 
 
 def _trim_window(found: list[Any], window: int) -> list[Any]:
-    """Trim trailing rows whose key continues past the window. They are fetched with the next one."""
+    """Trim trailing rows whose key continues past the window. They are fetched with the next one.
+
+    A full result has one row more than `window`. That row only shows the next key, and is removed from `found`.
+    """
     if len(found) != window + 1:
         return found
     next_key = _key(found.pop())
-    for normalize in (collation_key, lambda key: key):  # a small window may hold only `A` and `a`
+    # Treat keys such as `A` and `a` as equal. If that would trim every row, compare them exactly instead.
+    for normalize in (collation_key, lambda key: key):
         kept = [*found]
         while kept and normalize(_key(kept[-1])) == normalize(next_key):
             kept.pop()

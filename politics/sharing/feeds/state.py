@@ -30,8 +30,9 @@ MAX_LOCAL_RANGES = 4
 class FeedState:
     """A feed's progress and resume point.
 
-    Without a record the feed starts immediately, even though a previous feeder's record may have been lost. Everything
-    then runs again, and two consumers may hold the same item. Preventing that would delay every feed on a new store.
+    If neither the store nor this process knows of any progress, the feed starts immediately, even though a previous
+    feeder's record may have been lost. Everything then runs again, and two consumers may hold the same item. Preventing
+    that would delay every feed on a new store. For a loss after which some progress is known, see `lost`.
     """
 
     progress: Progress = field(default_factory=Progress)
@@ -118,6 +119,7 @@ class FeedState:
             note[SOURCE_ENDED_KEY] = True
         newest = {} if self.newest is None else {NEWEST_POSITION_KEY: CheckedPosition.encode(self.newest)}
         local_items = {LOCAL_ITEMS_KEY: _encode_ranges(self.local_items)} if self.local_items else {}
+        # Drop the local items first, then the newest position, then the free items, and last the extra host addresses.
         without_free_items = {**note, PROGRESS_KEY: progress[:3]}
         for candidate in ({**note, **newest, **local_items}, {**note, **newest}, note, without_free_items):
             if len(str(candidate)) <= MAX_METADATA_CHARS:

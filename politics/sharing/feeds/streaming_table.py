@@ -22,7 +22,7 @@ from politics.sharing.feeds.attempts import DEFAULT_ATTEMPTS, MAX_DEAD_LETTERS, 
 from politics.sharing.progress import WINDOW_ITEMS, Progress
 
 RESERVED = Availability(math.inf, "", math.inf)
-"""Makes an item unassignable while its result is reduced or its failure is stored."""
+"""An entry in `_free` that is never due. It blocks an item while its result is reduced or its failure is stored."""
 
 
 class StreamingTable(AssignmentTable):
@@ -67,21 +67,27 @@ class StreamingTable(AssignmentTable):
         self._local_items = {*local_items}
         self._local_deadline = now + local_timeout
 
-        # For `_may_try`: when each loop without a previous feeder started, and when each item last failed.
+        # For `_may_try`: when each newly started loop first joined, and when each item last failed.
         self._loop_started_at = dict[str, float]()
         self._failed_at = dict.fromkeys(self.failed_items, now)
 
-        for number, history in self.failed_items.items():
-            is_dead_letter = history.state is AttemptState.DEAD_LETTERED
-            if history.state is AttemptState.REQUEUED:
-                self.requeue(number, in_doubt=True)
-            elif is_dead_letter and not self.is_done(number) and number < progress.assigned:
-                self._in_doubt.pop(number, None)  # the previous feeder exited before recording it as done
-                self._finish(number)
-            elif number in self._free:
-                self._free[number] = Availability(now + self._backoff(history))
+        for history in self.failed_items.values():
+            self._restore_failed_item(history, now)
         # How many items had succeeded when each item first failed, as far as this feeder knows.
         self._succeeded_before = dict.fromkeys(self.failed_items, self._succeeded())
+
+    def _restore_failed_item(self, history: ItemAttempts, now: float) -> None:
+        """Add what the failure store knows about an item to the progress that was read from the record."""
+        number = history.number
+        is_dead_letter = history.state is AttemptState.DEAD_LETTERED
+        was_assigned = number < self._assigned  # `Progress` cannot show any later item as done
+        if history.state is AttemptState.REQUEUED:  # a consumer may be retrying it right now
+            self.requeue(number, in_doubt=True)
+        elif is_dead_letter and was_assigned and not self.is_done(number):
+            self._in_doubt.pop(number, None)  # the previous feeder exited before recording it as done
+            self._finish(number)
+        elif number in self._free:  # it waits for a retry, so start its backoff again
+            self._free[number] = Availability(now + self._backoff(history))
 
     @property
     def complete(self) -> bool:
@@ -121,7 +127,7 @@ class StreamingTable(AssignmentTable):
 
     @property
     def all_released(self) -> bool:
-        """Whether no consumer can still hold an item that a previous feeder assigned."""
+        """Whether no item is held, reserved or in doubt, except requeued ones, whose numbers `renumber` keeps."""
         held = {number for session in self.sessions.values() for number in session.fences}
         held |= {number for number, free in self._free.items() if free == RESERVED}
         held.update(self._in_doubt)
@@ -134,6 +140,8 @@ class StreamingTable(AssignmentTable):
         """
         if not self.all_released:
             return None
+        # Every other unfinished item is free. Counting them all as done moves the mark up to the first number that was
+        # never assigned, and the new numbers start there.
         left = sorted(self._free.keys() - self._requeued)
         for number in left:
             self._finish(number)
@@ -141,7 +149,7 @@ class StreamingTable(AssignmentTable):
         return {number: self.failed_items.pop(number) for number in left if number in self.failed_items}
 
     def note_new_loop(self, consumer: str, now: float) -> None:
-        """Record the start of a loop that had no previous feeder."""
+        """Record that a loop has just started, as opposed to one that has come over from the previous feeder."""
         self._loop_started_at.setdefault(consumer, now)
 
     def assign(self, consumer: str, wanted: int, now: float) -> list[ItemAssignment]:
@@ -282,7 +290,7 @@ class StreamingTable(AssignmentTable):
             return True  # its loop survived the error
         started_at = self._loop_started_at.get(consumer, -math.inf)
         if started_at >= self._failed_at[history.number]:
-            return True
+            return True  # this loop started after the failure
         has_been_retried = history.attempts > 1
         is_last_loop = len(self.sessions) <= 1
         return not has_been_retried and not is_last_loop

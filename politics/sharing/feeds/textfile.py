@@ -149,6 +149,7 @@ class TextFile:
                 if not more:
                     break
                 before += more
+            # A line ends with a newline, or at the end of the file, where there is nothing more to read.
             is_line_end = before.endswith(self.newline) or not self._text.read(1)
             is_same_line = last_checksum in (None, self.checksum(before))
             if len(before) < size or not is_line_end or not is_same_line:
@@ -276,6 +277,7 @@ def _check_utf8(path: str, sample: bytes) -> None:
     unfinished_character, _ = decoder.getstate()
     invalid_count = len(sample) - len(unfinished_character) - len(valid)
     valid_non_ascii_count = len(valid) - len(valid.translate(None, delete=_NON_ASCII_BYTES))
+    # A legacy encoding rarely forms valid UTF-8 by chance. So if half of the non-ASCII bytes are valid, it is UTF-8.
     if invalid_count <= valid_non_ascii_count:
         return
     line = _LEGACY_TEXT_LINE.search(sample)
