@@ -149,28 +149,30 @@ def _refresh(previous: _Snapshot, chosen: Sequence[str] | None, toward: Sequence
     on_default_route = []
     if not chosen:
         on_default_route = [source_address_for(host) for host in _DEFAULT_ROUTE_PROBES]
-    routed = [source_address_for(_cached_address(host)) for host in toward] + on_default_route
+    source_addresses = [source_address_for(_cached_address(host)) for host in toward] + on_default_route
     try:
-        found = _list_interfaces(chosen)
+        interfaces = _list_interfaces(chosen)
     except (OSError, ImportError):
-        found = previous.found
-    if found == previous.found and routed == previous.routed:
+        interfaces = previous.found
+    if interfaces == previous.found and source_addresses == previous.routed:
         return previous
 
     # 2. Find the addresses that other hosts can use. A local bridge counts if it was chosen, or there is nothing else.
-    local = list(dict.fromkeys(address for interface in found for address in interface.addresses))
+    local = list(dict.fromkeys(address for interface in interfaces for address in interface.addresses))
     candidates = local
     if not chosen:
-        candidates = _without_local_bridges(found, on_default_route) or local
+        candidates = _without_local_bridges(interfaces, on_default_route) or local
     external = externally_usable(candidates)
 
-    # 3. Choose those to advertise. While there are none, keep the previous choice.
-    hosts = one_per_network(external, routed) or previous.hosts
-    if not hosts:
+    # 3. Choose those to advertise.
+    hosts: Sequence[str] = one_per_network(external, source_addresses)
+    if not hosts:  # keep the previous choice until there are addresses again
+        hosts = previous.hosts
+    if not hosts:  # there has never been one, so use those that are known without listing interfaces
         known_addresses = [text for text in chosen or on_default_route if is_ip_address(text)]
         hosts = known_addresses or ["127.0.0.1"]
     external_ips = frozenset(str(address.ip) for address in external)
-    return _Snapshot(found=found, routed=routed, local=local, external=external_ips, hosts=hosts)
+    return _Snapshot(found=interfaces, routed=source_addresses, local=local, external=external_ips, hosts=hosts)
 
 
 def _list_interfaces(chosen: Sequence[str] | None) -> Sequence[system.Interface]:
@@ -271,7 +273,7 @@ def externally_usable(local: Sequence[Interface]) -> list[Interface]:
 
 
 def one_per_network(known: Sequence[Interface], routed: Sequence[str] = ()) -> list[str]:
-    """Return one address per network, since any one will do. Addresses in `routed` come first, in that order."""
+    """Return one address per network, since any one will do. `routed` lists our source addresses, which go first."""
     rank = {source_ip: routed.index(source_ip) for source_ip in routed}
     found = dict[object, str]()
     for address in sorted(known, key=lambda address: rank.get(str(address.ip), len(routed))):
@@ -290,11 +292,12 @@ def dial_order(hosts: Sequence[str], source: str, local: Sequence[Interface], ro
         local: our addresses.
         routed: the `hosts` that have a non-default route. Only needed without `source`.
     """
-    bare = source.partition("%")[0]
+    source_ip = source.partition("%")[0]  # without an IPv6 zone
     ours = {str(address.ip) for address in local}
-    if bare in hosts:  # known to be reachable, whereas a matching prefix may be a coincidence
+    if source_ip in hosts:  # known to be reachable, whereas a matching prefix may be a coincidence
         return [source]
-    is_from_another_host = bool(bare) and bare not in ours
+    is_from_another_host = bool(source_ip) and source_ip not in ours
+    # The best address comes first, so if that is loopback, the provider has no better one.
     if is_from_another_host and is_ip_address(hosts[0]) and ip_address(hosts[0]).is_loopback:
         return []
     # Bridges and virtual routers give many hosts the same address, so use one that we also have only as a last resort.

@@ -91,7 +91,7 @@ class SightingCache:
         """
         for known in self.known.values():
             ticks_per_heartbeat = known.lifetime_ticks // EXPIRY_HEARTBEATS
-            second_miss = known.expires - ticks_per_heartbeat
+            second_miss = known.expires - ticks_per_heartbeat  # it expires at the third miss
             if self.tick - second_miss in (1, 3):
                 return True
         return False
@@ -105,7 +105,8 @@ class SightingCache:
 
     def receive(self, text: bytes, source: str, *, ended: bool) -> None:
         """Process TXT data received from the address `source`. `ended` means that its TTL is 0."""
-        # 1. Data that is already cached is a heartbeat.
+        # 1. Data that is already cached is a heartbeat. It may arrive from several addresses of its sender, so keep
+        # the recorded source until that one has been silent for a whole lifetime.
         known = self._by_text.get(text)
         if known and not ended:
             known.expires = self.tick + known.lifetime_ticks

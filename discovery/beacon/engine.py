@@ -50,6 +50,7 @@ _GOODBYE_TTL_SECONDS = 1
 _BATCH_ANNOUNCEMENTS = 10
 _BATCH_GAP_SECONDS = 0.005
 _CHANGES_PER_REPEAT = 3
+"""While both are queued, a batch takes this many changes for each heartbeat."""
 
 log = logging.getLogger("discovery")
 
@@ -209,7 +210,8 @@ class Engine:
 
         This is a timer callback because a coroutine with `asyncio.sleep` uses 50% more CPU in an idle process.
         """
-        self.heartbeat = self.loop.call_later(self.period / TICKS_PER_PERIOD, self.tick)
+        next_tick = self.loop.call_later(self.period / TICKS_PER_PERIOD, self.tick)
+        self.heartbeat = next_tick  # `stop` cancels it, which ends the heartbeats
         with self.logging_errors():
             if self.refreshing is None and self.network.is_stale():
                 self.refreshing = self.loop.create_task(self.follow_network())
@@ -247,9 +249,16 @@ class Engine:
         self.send_soon(0)
 
     def schedule_reply(self) -> None:
-        """Schedule a reply to a query, with a random delay and a rate limit."""
-        self.query_pending = bool(self.local)
-        if self.query_pending and not self.reply_scheduled:
+        """Schedule a reply to a query, with a random delay and a rate limit.
+
+        The first query starts a timer for the delay, and each reply starts one for its cooldown. A query that arrives
+        while either timer runs is answered when that timer calls `reply`.
+        """
+        if not self.local:  # there is nothing to reply with
+            self.query_pending = False
+            return
+        self.query_pending = True
+        if not self.reply_scheduled:
             self.reply_scheduled = True
             self.loop.call_later(random.uniform(0, reply_window_seconds(len(self.cache.known))), self.reply)
 
@@ -262,7 +271,6 @@ class Engine:
             self.reply_scheduled = False
             return
         self.query_pending = False
-        self.reply_scheduled = True  # further queries wait for the end of the cooldown
         self.repeat()
         self.loop.call_later(reply_cooldown_seconds(len(self.cache.known)), self.reply)
 
@@ -279,14 +287,18 @@ class Engine:
         """
         self.sending = None
 
-        # 1. Take the batch from the queues.
+        # 1. Choose the gap before the next batch. It must be short enough to send the whole burst in half a period.
         waiting = len(self.changes) + len(self.repeats)
         self.burst = max(self.burst, waiting) if waiting else 1
+        batches_in_burst = self.burst / _BATCH_ANNOUNCEMENTS
+        gap = min(_BATCH_GAP_SECONDS, self.period / 2 / batches_in_burst)
+
+        # 2. Take the batch from the queues. In each round, `changes` gets several turns and `repeats` gets one.
         turns = [self.changes] * _CHANGES_PER_REPEAT + [self.repeats]
         keys = _take_batch(turns)
         gone = _take_batch([self.goodbyes])
 
-        # 2. Send the current state of each entry. It may have been withdrawn, or added again, since it was queued.
+        # 3. Send the current state of each entry. It may have been withdrawn, or added again, since it was queued.
         with self.logging_errors():
             for key in keys:
                 if key not in self.by_key:
@@ -298,9 +310,7 @@ class Engine:
                 local.sent = True
             self.network.announce([self.service(local) for local in current])
 
-        # 3. Schedule the next batch.
-        longest_gap = self.period / 2 * _BATCH_ANNOUNCEMENTS / self.burst  # sends the whole burst in half a period
-        self.send_soon(min(_BATCH_GAP_SECONDS, longest_gap))
+        self.send_soon(gap)
 
     def service(self, local: LocalAnnouncement) -> ServiceRecords:
         """Return an announcement's records. They live for three periods, so browsers notice a crash when beacons do."""
@@ -418,9 +428,12 @@ class Engine:
 
 
 def _take_batch(turns: list[OrderedDict[str, None]]) -> list[str]:
-    """Remove and return a batch of distinct entries. The queues take turns, and each gives its oldest entry."""
+    """Remove and return a batch of distinct entries.
+
+    `turns` is one round, in which a queue may appear several times. At each turn, a queue gives its oldest entry.
+    """
     taken = []
-    for queue in turns * _BATCH_ANNOUNCEMENTS:
+    for queue in turns * _BATCH_ANNOUNCEMENTS:  # enough rounds for one queue to fill the batch alone
         if queue:
             entry, _ = queue.popitem(last=False)
             taken.append(entry)

@@ -140,8 +140,10 @@ class MdnsNetwork:
     def _receive(self, link: MdnsLink, sender: str, text: bytes, ended: bool) -> None:
         if sender.startswith("fe80:"):
             sender = f"{sender.partition('%')[0]}%{link.zone}"
-        elif sender in ("127.0.0.1", "::1") and len(self._link_addresses) > 1:
-            sender = ""  # other hosts could not use this address
+        elif sender in ("127.0.0.1", "::1"):
+            has_link_besides_loopback = len(self._link_addresses) > 1
+            if has_link_besides_loopback:
+                sender = ""  # other hosts could not use this address
         self._on_text(text, sender, ended=ended)
 
     def _log_error(self, link: MdnsLink, exc: OSError) -> None:

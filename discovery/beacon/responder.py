@@ -101,7 +101,8 @@ class Responder(RecordUpdateListener):
         """Close the sockets without sending goodbyes: the services may live on at another address."""
         for task in self._broadcasts.values():
             task.cancel()
-        self._zeroconf.generate_unregister_all_services()  # only builds the goodbyes, and leaves `async_close` none
+        # This unregisters the services and returns their goodbyes unsent, so `async_close` has none left to send.
+        self._zeroconf.generate_unregister_all_services()
         await self._aiozc.async_close()
 
     def announce(self, services: Iterable[ServiceRecords]) -> None:
@@ -177,19 +178,25 @@ class Responder(RecordUpdateListener):
         for 0.8 s, which is longer than the shortest heartbeat period.
         """
         txt_records = self._parsed.get(data)
-        if txt_records is None:  # a new packet: parse it, and cache it unless it has a goodbye
+        if txt_records is None:  # a new packet
             txt_records = self._parse(protocol, data, sender)
-            if txt_records and not any(expired for _, _, expired in txt_records):
-                if len(self._parsed) >= MAX_PARSED_PACKETS:
-                    oldest = next(iter(self._parsed))
-                    del self._parsed[oldest]
-                self._parsed[data] = txt_records
+            self._cache_packet(data, txt_records)
         else:  # a repeated packet: zeroconf only needs to see it if it is our own
             first_key, _, _ = txt_records[0]
             if first_key in self._services:  # zeroconf rate-limits replies by when it last saw its own records
                 self._parse(protocol, data, sender)
         for _, text, expired in txt_records:
             self._on_text(self.link, sender[0], text, expired)
+
+    def _cache_packet(self, data: bytes, txt_records: list[tuple[str, bytes, bool]]) -> None:
+        """Cache a packet's TXT records, unless it has a goodbye: zeroconf must see each one to update its own cache."""
+        has_goodbye = any(expired for _, _, expired in txt_records)
+        if has_goodbye or not txt_records:
+            return
+        if len(self._parsed) >= MAX_PARSED_PACKETS:
+            oldest = next(iter(self._parsed))
+            del self._parsed[oldest]
+        self._parsed[data] = txt_records
 
     def _parse(self, protocol: asyncio.DatagramProtocol, data: bytes, sender: Any) -> list[tuple[str, bytes, bool]]:
         """Pass a packet to zeroconf, and return the TXT records that it reports to `async_update_records` meanwhile."""

@@ -186,7 +186,11 @@ class Board:
         return done.wait(wait) and not self.trouble
 
     def suspect(self, voice: BoardParticipant, name: str) -> None:
-        """Redeliver an evicted announcement if it is still there once a dead process's would have expired."""
+        """Note that a participant has dropped an announcement, because a call to its process failed.
+
+        The board waits for as long as it takes to detect a dead process. If the announcement still exists then, its
+        process is alive, so the board delivers it again.
+        """
         self._suspects[voice.kind, voice.heard, name] = uptime() + self._reader.lifetime(self._period) + self._period
 
     def check(self, voice: BoardParticipant, says: Notices) -> None:
@@ -233,7 +237,8 @@ class Board:
         self.trouble = str(error) or type(error).__name__
         self._last_failure = uptime()
         is_logged_elsewhere = all(participant.logs_outages for participant in self._participants)
-        # Ask the participants: `_notices` is empty until a poll has reached the store. A reader gets an error instead.
+        # A process that announces nothing needs no warning, because its lookups report `trouble`. Ask the
+        # participants, since `_notices` is empty until a poll has reached the store.
         is_announcing = any(participant.says() for participant in self._participants)
         is_new_outage = attempt >= FAILURES_BEFORE_WARNING and not self._warned
         if is_new_outage and is_announcing and not is_logged_elsewhere:
@@ -271,21 +276,28 @@ class Board:
     # The methods below access the store. If one fails partway, the next poll finishes the work.
 
     def _register(self) -> FullRegister:
-        """Return the register that holds the board. With several servers, the whole board is on one of them.
+        """Return the register that holds the board. With several servers, the whole board is on one of them."""
+        store = self._switch_connection()
+        return with_default_methods(store.shard(ROSTER))
 
-        This also switches to the oldest participant's connection, and closes the ones that were left to us. Once all
-        participants have left, the last connection stays open, so that `_run` can delete our keys.
+    def _switch_connection(self) -> Register:
+        """Switch to the oldest participant's connection and return it. Close the others in `_stores_to_close`.
+
+        Once all participants have left, the last connection stays open, so that `_run` can delete our keys.
+
+        This needs no lock. `_participants` is replaced, never mutated, and other threads only append to
+        `_stores_to_close`.
         """
         participants = self._participants
         store = participants[0].store if participants else self._store
         assert store
         if store is not self._store:
             self._store = store
-            self._hints = None  # `_poll` subscribes again, on the new connection
+            self._hints = None  # dropped without being closed; `_poll` subscribes again, on the new connection
         for unused in [unused for unused in self._stores_to_close if unused is not store]:
             self._stores_to_close.remove(unused)
             unused.close()  # our last poll may have reopened it after its owner closed it
-        return with_default_methods(store.shard(ROSTER))
+        return store
 
     def _poll(self) -> None:
         """Read changes, write our announcements, and send a heartbeat and check pulses if that is due."""
@@ -295,37 +307,36 @@ class Board:
         reader = self._reader
         store = self._register()
         settle_callers = len(self._waiting)  # counted now, because a later `settle` needs the next poll
-        due = uptime() >= self._due
-        eager = self._is_eager()
-        if eager and self._hints is None:
+        is_heartbeat_due = uptime() >= self._due
+        is_eager = self._is_eager()
+        if is_eager and self._hints is None:
             self._hints = store.watch(ROSTER, self._wake.set)
 
         # 1. Read the versions of all relevant keys in one request, and the sheets only if necessary.
-        watched = reader.watched() if due else {}
+        watched = reader.watched() if is_heartbeat_due else {}
         names = [ROSTER, sheet_key(writer.id), *map(pulse_key, watched)]
         roster_version, sheet_version, *pulses = store.versions(names)
-        everything = eager or settle_callers > 0
-        lacks_sheets = everything and not reader.complete
-        must_read = roster_version is None or roster_version != reader.version or lacks_sheets
+        wants_all_sheets = is_eager or settle_callers > 0
+        must_read = self._is_out_of_date(roster_version, wants_all_sheets=wants_all_sheets)
         if must_read:
-            reader.read(store, everything=everything)
+            reader.read(store, everything=wants_all_sheets)
 
         # 2. Write our own keys.
         self._notices = notices = self._current_notices()
         if notices:
-            writer.write(store, notices, sheet_version, reader.roster, due=due)
+            writer.write(store, notices, sheet_version, reader.roster, due=is_heartbeat_due)
         else:
             writer.remove(store)
 
         # 3. Once per heartbeat, look for dead processes.
-        if due:
+        if is_heartbeat_due:
             self._due = uptime() + reader.pace
             dead = reader.find_dead(watched, pulses, self._last_failure)
             if dead and notices:  # a read-only process never writes
                 reader.remove(store, dead)
 
         # 4. Tell the participants, and the callers of `settle`.
-        if must_read or due or settle_callers:
+        if must_read or is_heartbeat_due or settle_callers:
             self._deliver()
         if self._warned:
             log.info("the store is reachable again")
@@ -333,6 +344,12 @@ class Board:
         self._warned = False
         for _ in range(settle_callers):
             self._waiting.popleft().set()
+
+    def _is_out_of_date(self, roster_version: object, *, wants_all_sheets: bool) -> bool:
+        """Return whether the roster is missing or has changed, or some of the wanted sheets have not been read."""
+        if roster_version is None or roster_version != self._reader.version:
+            return True
+        return wants_all_sheets and not self._reader.complete
 
 
 _boards: dict[_Key, Board] = {}

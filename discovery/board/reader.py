@@ -100,7 +100,7 @@ class BoardReader:
         order = self._ring_order(self.known)
         ring = {key: self.known[key] for key in order}
         neighbours = {key: ring[key] for key in order[:MONITORED_NEIGHBOURS]}
-        stale_before = uptime() - 2 * self.pace
+        stale_before = uptime() - 2 * self.pace  # two missed heartbeats: one short of being declared dead
         if any(process.watched and process.since < stale_before for process in neighbours.values()):
             return ring  # a whole host may be down
         return neighbours | {key: process for key, process in ring.items() if self._may_be_dead(process)}
@@ -146,7 +146,11 @@ class BoardReader:
         return [key for key in ring if revisions.get(key) != roster.revisions[key]]
 
     def _forget_departed(self, roster: Roster) -> None:
-        """Forget the processes that have left this roster. One that only an older roster listed may still enrol."""
+        """Forget the processes that have left this roster.
+
+        If the store loses the roster, it is recreated with a new epoch. A process that was last listed under an older
+        epoch has not left: it may just not have enrolled again yet, so it is kept.
+        """
         for key, process in list(self.known.items()):
             if key in roster.revisions:
                 process.epoch = roster.epoch
@@ -154,8 +158,8 @@ class BoardReader:
                 del self.known[key]
 
     def _may_be_dead(self, process: RemoteProcess) -> bool:
-        is_missing_from_roster = process.epoch != self.roster.epoch
-        return is_missing_from_roster or not process.alive
+        is_missing_from_recreated_roster = process.epoch != self.roster.epoch
+        return is_missing_from_recreated_roster or not process.alive
 
     def _ring_order(self, keys: Iterable[str]) -> list[str]:
         """Return the other processes' IDs in ring order, starting after ours."""

@@ -64,7 +64,14 @@ class Balancer:
     def choose(
         self, wanted: ServiceQuery, tried: Failures, last_resort: Collection[HttpEndpoint]
     ) -> HttpEndpoint | None:
-        """Return the next available endpoint, round-robin. Those that are cooling down come after `last_resort`."""
+        """Return the next available endpoint, round-robin, skipping those in `tried`.
+
+        It comes from the first of these groups that is not empty:
+
+        1. Endpoints that are neither cooling down nor in `last_resort`.
+        2. Endpoints in `last_resort` that are not cooling down.
+        3. Endpoints that are cooling down.
+        """
         wanted = self.resolve_app(wanted)
         view = self.finder.view
         cooling = {key: owners for key, (until, owners) in self._cooling.items() if until > uptime()}

@@ -10,9 +10,13 @@ class CookieTranslator:
     """
 
     def __init__(self) -> None:
-        # The cookies that have ever been secure: (app, name) -> the one `name=value` that may go to an http://
-        # provider. That is the cookie's latest value if it was set without `Secure`, and otherwise "".
         self._secure: dict[tuple[str | None, str], str] = {}
+        """What an http:// provider may get of each cookie, by (app, name).
+
+        - No entry: the cookie has never been `Secure`, so any value may be sent.
+        - "": it was last set with `Secure`, so no value may be sent.
+        - "name=value": it has since been set without `Secure`, so only this value may be sent.
+        """
 
     def for_client(self, header: str, request: ServiceRequest, provider: HttpEndpoint) -> str:
         """Return a provider's `Set-Cookie` header as it applies to the request's `distributed://` URL."""

@@ -88,7 +88,11 @@ class Adapter(HTTPAdapter):
         self.poolmanager.pool_classes_by_scheme = {"http": HTTPConnectionPool, "https": HTTPSConnectionPool}
 
     def send(self, request: requests.PreparedRequest, *args: Any, **options: Any) -> requests.Response:
-        """Send a request. Called by `requests.Session`."""
+        """Send a request. Called by `requests.Session`.
+
+        The retries happen here rather than in urllib3, so that each can go to another provider. An error or a response
+        is retried only if `max_retries` allows it and the body can be sent again.
+        """
         if not is_service_url(request.url or ""):
             return super().send(request, *args, **options)
         positional_names = ("stream", "timeout", "verify", "cert")  # as in `HTTPAdapter.send`
@@ -98,21 +102,24 @@ class Adapter(HTTPAdapter):
         used = set[HttpEndpoint]()  # the providers that may have received this request; a retry prefers the others
         method = request.method or ""
         while True:
+            # 1. Send the request. After a connection error or a timeout, retry or raise it.
             try:
                 response = self._send_with_failover(request, used, options)
             except (requests.ConnectionError, requests.Timeout) as exc:
-                # Retry on an error, if the policy allows it and the body can be sent again.
                 remaining = _retries_after(exc, request, retries)
                 if remaining is None or not _rewind(request):
                     raise
                 retries = remaining
                 retries.sleep()
                 continue
-            # Retry on the response's status, with the steps of urllib3's `urlopen`.
+
+            # 2. Return the response, unless its status calls for a retry.
             raw = response.raw
             raw.retries = retries
             if not retries.is_retry(method, response.status_code, "Retry-After" in response.headers):
                 return response
+
+            # 3. Use up one retry, as urllib3's `urlopen` does. With none left, the policy says whether to raise.
             try:
                 retries = retries.increment(method, request.url, response=raw)
             except MaxRetryError as exc:

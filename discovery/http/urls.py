@@ -80,16 +80,16 @@ class ServiceRequest(NamedTuple):
         if not match:
             raise BadURL(f"Invalid service URL {printable_url(url)!r}. Use {PREFIX}app/Service/path")
         name, pairs, path, query = match.groups("")
-        base = PREFIX + name.removesuffix(FROM_ROOT) + pairs
+        service_url = PREFIX + name.removesuffix(FROM_ROOT)
+        base = service_url + pairs
         hint = ""
-        if query and not path and not pairs:  # a lookup URL means the same here as in `Registry.lookup`
+        if query and not path and not pairs:  # `app/Service?key=value` is a filter, as in `Registry.lookup`
+            base = service_url + _query_as_pairs(query)
+            query = ""
             hint = (
                 ". Without a path, the query string or params= is taken for a metadata filter. "
-                f"To send it to the provider, use '{base};'"
+                f"To send it to the provider, use '{service_url};'"
             )
-            escaped = query.replace(";", "%3B").replace("/", "%2F")
-            base += ";" + escaped.replace("&", ";")
-            query = ""
         try:
             return cls(_parse_base(base), base, path, query, name.endswith(FROM_ROOT), hint)
         except BadURL as exc:
@@ -124,27 +124,34 @@ class ServiceRequest(NamedTuple):
             return absolute
         parts = urlsplit(absolute)
         query = parts.query
-        path = provider.relative(parts.path or "/")
-        if path is None or (not path and provider.path.endswith("/")):
-            # The target is outside the registered path, or lacks its final slash, so it must replace that path.
+        rest = provider.relative(parts.path or "/")  # None if the target is outside the registered path
+        lacks_final_slash = rest == "" and provider.path.endswith("/")
+        if rest is None or lacks_final_slash:
+            # Appending to the registered path cannot give the target's path, so replace it.
             name, separator, pairs = self.base.partition(";")
             url = name + FROM_ROOT + separator + pairs + (parts.path or "/")
         else:
-            if provider.query and f"{query}&".startswith(f"{provider.query}&"):  # `url_at` adds it again
-                query = query[len(provider.query) + 1 :]
-            url = self.base + path
-            if query and not path and ";" not in self.base:
+            query = _without_registered_query(query, provider.query)  # `url_at` adds it again
+            url = self.base + rest
+            if query and not rest and ";" not in self.base:
                 url += ";"  # or `parse` would take the query string for a metadata filter
         url = _with_query(url, query)
         return f"{url}#{parts.fragment}" if parts.fragment else url
 
     def cookie_path(self, provider: HttpEndpoint, path: str) -> str:
-        """Return the `Path` under which a client sends a cookie to the same pages as the provider's `path` does."""
+        """Return the `Path` under which a client sends a cookie to the same pages as the provider's `path` does.
+
+        For a provider that is registered at `/api/v1`:
+
+        - `/api/v1/users` is inside that path, and becomes `/Service/users`.
+        - `/api` covers the whole service, and becomes `/Service`.
+        - `/admin` is elsewhere, and becomes `/Service%2F/admin` (see `FROM_ROOT`).
+        """
         if path == "/" or not path.startswith("/"):
             return path
         end_of_app = self.base.index("/", len(PREFIX))
         service = self.base[end_of_app:]
-        if ";" in service:  # it would end the attribute
+        if ";" in service:  # a filter's semicolon would end the cookie's `Path`, so use the whole app
             return "/"
         rest = provider.relative(path)
         if rest is not None:
@@ -189,6 +196,21 @@ def _basic_authorization(username: str, password: str) -> str:
 
 def _with_query(url: str, query: str) -> str:
     return f"{url}?{query}" if query else url
+
+
+def _without_registered_query(query: str, registered: str) -> str:
+    """Remove the provider's registered query string from the start of `query`, if it is there."""
+    if not registered:
+        return query
+    if query == registered:
+        return ""
+    return query.removeprefix(f"{registered}&")
+
+
+def _query_as_pairs(query: str) -> str:
+    """Rewrite the filter `a=1&b=2` as `;a=1;b=2`, the form in which a path can follow it, as after a redirect."""
+    escaped = query.replace(";", "%3B").replace("/", "%2F")
+    return ";" + escaped.replace("&", ";")
 
 
 @functools.lru_cache(1024)
