@@ -63,6 +63,8 @@ Otherwise its last owner, which is the first to see it free, would take it back.
 """
 UNCLAIMED_POLLS = 10
 """Any member takes a shard that has been free this long: its rightful owner may be stuck in a hung job."""
+_LEAVE_TO_OTHERS_POLLS = 2 * UNCLAIMED_POLLS
+"""How long a member stays away from a shard that it gave up. This outlasts `UNCLAIMED_POLLS`, so another takes it."""
 
 
 class ShardMember(Protocol):
@@ -97,7 +99,11 @@ class ShardWatch(LeaseWatch):
         self.hook_failures = 0
         """How many times in a row `on_assigned` has raised for this shard."""
         self.offered = False
-        """Whether the shard was released because of that, and no other member has kept it since."""
+        """Whether the shard was released because of that, and no other member has kept it since.
+
+        `_leaves_to_others` sets it, and gives the others until `pause_until` to try the shard. `_poll_shard` clears it
+        if one of them owns the shard after that time.
+        """
 
     def owner(self, now: float) -> Owner | None:
         """Return the last known owner, or None if the shard is free or its lease has expired."""
@@ -218,6 +224,10 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
             self._suspend_when_refused(self.announcer.leave, self.announcer.rejoin)
 
     def _poll_leases(self, store: PolledStore[ShardWatch]) -> None:
+        """Read the records that have changed, take the shards that are due to us, then hand over or request one.
+
+        After a handover or a request the shares are about to change, so a later poll logs the owned shards.
+        """
         self._reap_finished()
         is_handing_over = False
         for watch in store.watches:
@@ -229,6 +239,7 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
         while not self._stop.is_set():
             match self._next_move(store):
                 case TakeShard(index):
+                    # This takes the shard, finds its owner or sets `retry_at`, so the next move is a different one.
                     self._poll_shard(store.watches[index], wanted=True)
                 # One handover at a time: the next starts once this lease is released, taken by another member or not.
                 case HandOver(index) if not is_handing_over:
@@ -305,11 +316,12 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
             self._take(watch, lead)
             return
         has_owner = watch.owner(now) is not None
-        if has_owner and now >= watch.pause_until:
-            watch.offered = False  # another member has kept the shard
+        is_kept_by_another = has_owner and now >= watch.pause_until  # see `ShardWatch.offered`
+        if is_kept_by_another:
+            watch.offered = False
         if wanted and not has_owner:  # another member is taking it, or it is not provably free yet
             watch.retry_at = max(now + self._poll_interval, watch.candidate.view.free_at(self._policy))
-        else:  # the record has changed, so the wait is over
+        else:  # we have found an owner, or were called for a changed record, so an earlier `retry_at` is outdated
             watch.retry_at = 0.0
 
     def _request_shard(self, store: PolledStore[ShardWatch], watch: ShardWatch) -> None:
@@ -348,7 +360,7 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
                     if not self._leaves_to_others(watch, term, error):
                         self._run_job(watch, term, replace(limits, time_limit=self._limit))
                     if lease.reason == TIME_LIMIT_EXCEEDED:  # another member may do better
-                        watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll
+                        watch.pause_until = self._clock.now() + _LEAVE_TO_OTHERS_POLLS * self._policy.poll
                 finally:
                     self._supervisor.call_hook(self._worker.on_revoked, lease, shard, limits=limits)
                     watch.asked = lease.reason == RESIGN_REQUESTED
@@ -371,7 +383,7 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
         watch.hook_failures += 1
         watch.offered = True
         extra = backoff(watch.hook_failures, self._rng(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
-        watch.pause_until = self._clock.now() + 2 * UNCLAIMED_POLLS * self._policy.poll + extra
+        watch.pause_until = self._clock.now() + _LEAVE_TO_OTHERS_POLLS * self._policy.poll + extra
         return True
 
     def _run_job(self, watch: ShardWatch, term: Term, limits: Limits) -> None:
@@ -401,7 +413,8 @@ class ShardLifeCycle(MultiLeaseLifeCycle[ShardWatch]):
                 then = "handing it over" if term.lost.is_set() else f"restarting in {pause:.1f} s"
                 self._report(EventKind.SLOT_FAILED, logging.ERROR, f"failed; {then}", term, outcome)
                 return failures, pause
-            case Ending.INTERRUPTED if not isinstance(outcome.error, LeadershipLost):  # which is how every shard ends
+            # `LeadershipLost` is the normal end of a shard's job, so it is not reported.
+            case Ending.INTERRUPTED if not isinstance(outcome.error, LeadershipLost):
                 self._report(EventKind.SLOT_INTERRUPTED, logging.WARNING, "was interrupted", term, outcome)
             case Ending.ABANDONED:  # `_report_hang` has reported it
                 log.warning("%s: the abandoned job of %s has finally returned", self.group, term.label)

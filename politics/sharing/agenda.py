@@ -69,7 +69,7 @@ class ItemMetadata:
         self.must_wait = must_wait
         """Whether consumers may still hold items of an earlier round. The leader clears it after a session timeout."""
         self.progress: Callable[[], list[Any]] = progress.encode
-        """Returns the current encoded progress. Replaced once the coordinator exists."""
+        """Returns the current encoded progress. `SharedLifeCycle._coordinate` replaces it with the coordinator's."""
         self.has_failed = has_failed
         """Whether an item failed permanently under an earlier leader."""
         self.error: Callable[[], str] = lambda: ""
@@ -89,7 +89,9 @@ class ItemMetadata:
         note = {**metadata_at(self._inner, now), **address_fields, PROGRESS_KEY: progress, ITEM_COUNT_KEY: self._size}
         if self.must_wait:
             note[WAIT_KEY] = 1
-        if self.has_failed or self.error():  # after `progress`, which must never show a failed item without this
+        # Another thread may give up an item at any time, and it then counts as done. Read the error after the progress,
+        # or the record could show that item as done without showing that the round has failed.
+        if self.has_failed or self.error():
             note[FAILED_KEY] = 1
         retries = self.retries()
         if retries.count > note.get(FAILURES, 0):
@@ -116,6 +118,8 @@ class ItemAgenda:
     A round can end while consumers hold its items: after a failover during a pause, or too many failed leaders. The
     next round then starts with a wait. Until then the record says so, because any leader may start that round.
 
+    The `state` of each assignment returned here is the inner agenda's whole `Assignment`, which is passed back to it.
+
     Args:
         inner: decides which round is due.
         size: the number of items per round.
@@ -140,12 +144,13 @@ class ItemAgenda:
         self._address = address
         self._remembers = remembers
         self._on_leader = on_leader
-        # `learn` fills in these five from the record. `_close_round` updates `_open_round` and `_must_wait` too.
+        # These three decide the progress that a round starts with. `learn` reads them from the record.
         self._known: tuple[int, Progress] | None = None  # the round number and progress that were last read
         self._record_is_current = False  # whether the last read is sure to show the latest assignments
+        self._has_failed = False  # whether an item of the `_known` round has failed permanently
+        # These two decide whether a round starts with a wait. `learn` reads them too, and `_close_round` updates them.
         self._open_round: int | None = None  # the round that the last leader was running
         self._must_wait = False  # whether a round before that has ended unfinished
-        self._has_failed = False  # whether an item of the `_known` round has failed permanently
         self.note: ItemMetadata | None = None
         """The metadata of the current round, or None if the round is skipped."""
 
@@ -225,6 +230,7 @@ class ItemAgenda:
         return self._inner.until_due()
 
     def _close_round(self, ended: Assignment) -> Assignment:
+        """End the current round. The next one must wait, unless the latest progress shows that all items are done."""
         progress = decode_progress(self.note.progress()) if self.note else None
         self._open_round = None
         self._must_wait = progress is None or progress.mark < self._size
@@ -232,25 +238,29 @@ class ItemAgenda:
 
     def _with_items(self, inner: Assignment, *, lost: bool) -> Assignment:
         """Attach item metadata to a round. `lost` means that the latest assignments may be unknown."""
+        # 1. Decide whether to wait for consumers that may still hold items of an earlier round.
         resumes_open_round = inner.run and inner.number == self._open_round
         gives_up_round = self._open_round is not None and not resumes_open_round
         must_wait = self._must_wait or gives_up_round
         if not inner.run:
             skipped_note = _with_wait(inner.note) if must_wait else inner.note
             return replace(inner, state=inner, note=skipped_note)
+
+        # 2. Choose the starting progress. The round's progress is lost, or the round is resumed, or it is new.
         known = self._known_progress(inner.number)
-        if inner.takeover and known is None:  # the round was started, but its progress is unknown
-            lost = True
-        if lost:  # every item that is not known to be done is in doubt
+        resumed_progress = known if inner.takeover else None
+        was_started_without_progress = inner.takeover and known is None
+        is_lost = lost or was_started_without_progress
+        if is_lost:  # every item that is not known to be done is in doubt
             last_seen = known or Progress()
             start = replace(last_seen, assigned=max(self._size, last_seen.assigned), free=())
-        elif inner.takeover and known is not None:
-            start = known
+        elif resumed_progress is not None:
+            start = resumed_progress
         else:
             start = Progress()
-        has_failed = self._has_failed and inner.takeover and known is not None
+        has_failed = self._has_failed and resumed_progress is not None
         note = ItemMetadata(
-            inner.note, self._address, start, self._size, lost=lost, must_wait=must_wait, has_failed=has_failed
+            inner.note, self._address, start, self._size, lost=is_lost, must_wait=must_wait, has_failed=has_failed
         )
         return replace(inner, state=inner, note=note)
 

@@ -152,7 +152,7 @@ class AssignmentTable:
         self._crash_counts = Counter[int]()
         self._max_crashes = max_crashes
         self._in_doubt = dict.fromkeys(set(progress.unfinished()) - set(progress.free), False)
-        """The items in doubt. True if a consumer reported the item as done without claiming it."""
+        """Its keys are the items in doubt. A value says whether a consumer has reported that item as done."""
         self._claim_deadline = now + timeout
         for number in progress.free:
             self._return_item(number, "a previous leader left it unfinished", Availability(now))
@@ -252,7 +252,7 @@ class AssignmentTable:
         Completed work counts even after its session has ended, unless another consumer now holds the item. For an item
         in doubt it counts only when the doubt ends, because another consumer may still claim the item.
         """
-        # 1. If the consumer holds the item, take it out of the session, and free it unless it is done.
+        # 1. If the consumer holds the item, take it out of the session. Free it if unfinished; step 2 handles DONE.
         session = self.sessions.get(consumer)
         held = session is not None and session.fences.get(number) == fence
         if session and held:
@@ -277,7 +277,8 @@ class AssignmentTable:
         if counts_now:
             self._finish(number)
         elif counts_later:
-            self._in_doubt[number] = True  # `_end_doubt` finishes it, unless a consumer claims it first
+            # Mark it as reported done. `_end_doubt` finishes it, unless a consumer claims it first.
+            self._in_doubt[number] = True
 
     def fail(self, number: int, reason: str, now: float, consumer: str = "") -> None:
         """Reassign an item after an exponential backoff, which is twice as long for the consumer that it failed on.

@@ -112,8 +112,8 @@ class Consumer:
     """Takes items from the current coordinator, and keeps them across a failover.
 
     With `max_batch` above 1, fast items are fetched in batches of about `BATCH_TARGET_SECONDS` of work. If a batch
-    takes twice that long, its unstarted items are returned; the session thread does this if one item blocks. So no
-    item waits behind a slow one, and little work is repeated if this process dies.
+    takes twice that long, `take` gives back its unstarted items. If one item blocks for longer than `renew_every`, the
+    session thread does that. So no item waits behind a slow one, and little work is repeated if this process dies.
 
     One thread calls `keep_session`, and another calls `take` and `end`. The other methods are thread-safe.
 
@@ -169,17 +169,11 @@ class Consumer:
         """Follow the coordinator in a lease record.
 
         Newer information means a new leader or a finished round, and closes the current session. Otherwise only the
-        coordinator's address can have changed, and the same session continues at the new address.
+        coordinator's address can have changed.
         """
         with self._lock:
             if not info.is_later(self._info):
-                known_address = self._info.address
-                has_moved = known_address != "" and info.address not in ("", known_address)
-                if has_moved and info.fence == self._info.fence:
-                    self._info = self._info._replace(address=info.address)
-                    self._retry_at = 0.0
-                    self._retire_connection()
-                    self._wakeup.set()
+                self._reconnect_if_moved(info)
                 return
             self._info = info
             self._retry_at = 0.0
@@ -190,6 +184,16 @@ class Consumer:
             if connection:
                 connection.close()
         self._wakeup.set()
+
+    def _reconnect_if_moved(self, info: CoordinatorInfo) -> None:
+        """If the current coordinator has a new address, continue the session there. The caller holds the lock."""
+        known_address = self._info.address
+        has_moved = known_address != "" and info.address not in ("", known_address)
+        if has_moved and info.fence == self._info.fence:
+            self._info = self._info._replace(address=info.address)
+            self._retry_at = 0.0
+            self._retire_connection()
+            self._wakeup.set()
 
     def _retire_connection(self) -> None:
         """Stop using the current connection, but keep it open as `_previous`. The caller holds the lock."""
@@ -326,30 +330,37 @@ class Consumer:
                 connection = self._connection
                 info = self._info
                 now = self._clock.now()
-                next_at = max(now, self._retry_at)
+                join_at = max(now, self._retry_at)
             try:
                 if connection:
                     connection.renew()
-                    if connection is confirmed:  # the first renewal is only part of joining
+                    # The first renewal follows the join at once. If it reset the failures, a session that always
+                    # breaks soon after that would be rejoined without a backoff.
+                    if connection is confirmed:
                         self._reset_failures()
                     self._return_queued_items(connection)
                     confirmed = connection
-                    next_at = now + self._policy.renew_every
+                    wake_at = now + self._policy.renew_every
                 elif not info.address:  # there is nothing to join until `follow` wakes us
-                    next_at = math.inf
-                elif now >= next_at:
-                    self._join(info)  # the immediate renewal that follows confirms the session
+                    wake_at = math.inf
+                elif now >= join_at:
+                    self._join(info)
+                    wake_at = now  # renew immediately, which confirms the session
+                else:
+                    wake_at = join_at
             except CoordinatorLost as exc:
                 self._on_connection_lost(connection, exc)
                 continue
-            self._clock.wait(self._wakeup, next_at - self._clock.now())
+            self._clock.wait(self._wakeup, wake_at - self._clock.now())
 
     def _join(self, info: CoordinatorInfo) -> None:
         """Start a session and claim the items still held."""
         connection = self._connect(info)
         with self._lock:
             held = [item for item in self._items.values() if item.held]
-        if connection.own:  # switch before joining, because the next leader does not wait for this process's items
+        # The record lists the leader's own items as free, so the next leader reassigns them without waiting. They must
+        # therefore end with our lease, and not with their old session, before the coordinator hears of them.
+        if connection.own:
             for item in held:
                 item.proof = connection.proof
         claims = {item.assignment.number: item.fence for item in held if item.round == self._round}
@@ -368,7 +379,7 @@ class Consumer:
                 for item in held:
                     if item.assignment.number not in accepted:
                         item.drop("somebody else may have it")
-                    elif item.held:
+                    elif item.held:  # an item that has expired during the request stays lost
                         item.proof = connection.proof
                 obsolete = self._previous
                 self._previous = None

@@ -94,7 +94,7 @@ class Coordinator:
         self._recorded = 0  # the number of the latest change in the record
         self._draining = False  # no new assignments
         self._closed = False  # no responses at all
-        self._wakeup = threading.Event()
+        self._wakeup = threading.Event()  # wakes `run`, whereas `wake()` wakes the calls in `_waiting`
         self._waiting: dict[threading.Event, None] = {}  # blocked `exchange` calls, oldest first
 
     def progress(self) -> list[Any]:
@@ -208,11 +208,12 @@ class Coordinator:
                 finished items again.
         """
         # 1. Apply the outcomes.
-        wakeup = threading.Event()
+        wakeup = threading.Event()  # wakes only this call
         self._check_session(consumer, session_number)
         self._apply_outcomes(consumer, finished)
         with self._lock:
-            change_to_record = self._changes if finished else 0  # 0 if the response need not wait for a write
+            # The latest change that must be in the record before we respond, or 0 if there is none.
+            change_to_record = self._changes if finished else 0
         self._report_returns()
         if consumer == self._own:
             self._wakeup.set()  # `run` may be waiting for this consumer to become idle
@@ -226,10 +227,12 @@ class Coordinator:
                 if assignments:
                     change_to_record = self._count_change()
                 complete = self._table.complete
-                if complete:
-                    change_to_record = self._changes  # others' results may not be recorded yet
+                if complete:  # before we say so, the results of all other consumers must be recorded too
+                    change_to_record = self._changes
                 self._waiting[wakeup] = None
-                closed = self._closed  # read with `complete`: `run` also closes when the last item is done
+                # `run` also closes after the last item. Read this together with `complete`, or that normal end could
+                # look like a coordinator that has stopped early.
+                closed = self._closed
             try:
                 # 3. Write the record before responding, so that the next leader knows what the consumer was told.
                 if change_to_record:

@@ -188,6 +188,8 @@ class SharedLifeCycle(TokenLifeCycle):
         )
 
         # 3. Make the record show the coordinator's live state, then serve the workers, including this process.
+        # The renewer may write at any moment. Set `progress` last, so that it never shows a failed bucket as done while
+        # `error` still reports nothing.
         note.error = coordinator.item_error
         note.retries = coordinator.retries
         note.progress = coordinator.progress
@@ -261,13 +263,14 @@ class SharedLifeCycle(TokenLifeCycle):
         2. If the job ever returns, the work thread calls this with `Ending.ABANDONED`, which is only logged.
         """
         retry = self._bucket_worker.on_error == "retry"
-        done = is_done(outcome.ending, retry, reruns_left=not term.takeover)  # attempts are not counted per bucket
+        # Attempts are not counted per bucket. `takeover` shows that this may be a rerun already, so it is the last.
+        done = is_done(outcome.ending, retry, reruns_left=not term.takeover)
         plan = "" if done else "it will be reassigned"
         self._bucket_executor.report_end(term, outcome, done=done, plan=plan)
         if outcome.ending is Ending.ABANDONED:  # the first call has handled the leader's side
             return RunResult(done)
         if outcome.is_failure:
-            # Older leaders ignore this, whereas they would reject a new outcome.
+            # Send the error as the result, which older leaders ignore. They would reject a new kind of `ItemOutcome`.
             item.result = shorten(outcome.summary, MAX_ERROR_BYTES)
         if done:
             self._consumer.end(item, ItemOutcome.DONE)
