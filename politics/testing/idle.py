@@ -141,6 +141,7 @@ class IdleTime:
         return Lull(seconds, _common_period(ttls), pollers, renewers)
 
     def _jump(self, lull: Lull) -> None:
+        """Move the clock and the threads' wake-up times ahead. Pollers sleep a period longer, to find a renewal."""
         seconds = lull.skippable
         for thread, renewer in lull.renewers.items():
             renewer.skip(seconds)
@@ -151,7 +152,10 @@ class IdleTime:
 
 
 def _common_period(ttls: list[float]) -> int:
-    """Return the least whole number of seconds that is a multiple of every TTL. A leader wakes up once a second."""
+    """Return the least whole number of seconds that is a multiple of every TTL.
+
+    It is whole because an idle leader checks the clock once a second, and those checks must keep their timing too.
+    """
     ttls_ms = [round(ttl * 1000) for ttl in ttls]
     return math.lcm(1000, *ttls_ms) // 1000
 

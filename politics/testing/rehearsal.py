@@ -198,12 +198,13 @@ class Rehearsal:
         """Wrap `JobSupervisor.call`. A job that raises because it was asked to stop has not failed."""
 
         def note(outcome: Outcome) -> Outcome:
-            failed = outcome.ending is not Ending.INTERRUPTED and not self.clock.closed
-            if failed and self.raise_job_errors and self._applies():
-                self.clock.job_error = self.clock.job_error or outcome.error
+            was_stopped = outcome.ending is Ending.INTERRUPTED or self.clock.closed
+            if not was_stopped and self.raise_job_errors and self._applies():
+                self.clock.job_error = self.clock.job_error or outcome.error  # None after a success
             return outcome
 
-        return lambda *args, **options: note(call(*args, **options))  # no variable: see `JobSupervisor.call`
+        # A failed job's traceback refers to the calling frame, so a variable for the outcome there would form a cycle.
+        return lambda *args, **options: note(call(*args, **options))
 
     def _new_skipper(self, until: float) -> Callable[[], None]:
         return IdleTime(self.clock, self.store, self.store._has_faults, until).skip
@@ -238,7 +239,8 @@ class Rehearsal:
         if foreground:
             raise RuntimeError(f"{worker!r} would block until a signal arrives. In a test, call start()")
         # A worker has opened its store already. A scheduler has only its setting, which may be a URL or None.
-        register = getattr(worker, "_politics_register", getattr(worker, "_politics_store", None))
+        store_setting = getattr(worker, "_politics_store", None)
+        register = getattr(worker, "_politics_register", store_setting)
         is_open = register and not isinstance(register, str)
         if is_open and getattr(register, "store", None) is not self.store:
             raise BadStoreURL(f"{worker!r} has a real store. Create it inside the test, without a custom Register")

@@ -41,7 +41,7 @@ NEW_OR_LOST = "first start on this store, or since it was reset"
 class SkippedWork:
     """Iterations that will not run: a log message, and the fields of their event (None if there is no event).
 
-    The `slot` of a skip's event is the one that follows the skipped slots.
+    The `slot` field of a skip's event is the first slot after the skipped ones: 8, if slots 5 to 7 are skipped.
     """
 
     text: str
@@ -214,7 +214,8 @@ class SlotAgenda:
 
         is_new_slot = known is None or turn.slot.number != known.number
         if is_new_slot:
-            # The numbering restarts if the slot is erased, and an old cancel must not stop an unrelated run.
+            # The numbering restarts if the recorded slot is erased. An old cancel order could then match the number of
+            # an unrelated run, so avoid that number.
             number = number_after_cancel(orders.get(CANCEL), turn.slot.number)
             turn = replace(turn, slot=replace(turn.slot, number=number))
 
@@ -227,12 +228,14 @@ class SlotAgenda:
         reports: tuple[SkippedWork, ...] = ()
         if known:
             label = f"iteration {known.number}"
-            reports = dropped_retry(label, known.attempts, turn.slot.attempts)
-            drops_retry = bool(reports)
+            retry_reports = dropped_retry(label, known.attempts, turn.slot.attempts)
+            drops_retry = bool(retry_reports)
             drops_rerun = known.number in turn.given_up
             if canceled and (drops_retry or drops_rerun):  # report only the cancel, which is the reason
                 reports = (SkippedWork.canceled(label, {"slot": known.number + 1}),)  # see `SkippedWork`
                 turn = replace(turn, given_up=tuple(number for number in turn.given_up if number != known.number))
+            else:
+                reports = retry_reports
             reports += repeated_interruptions(known.failures, turn.slot.failures)
 
         assignment = _slot_assignment(turn, reports, paused=skipped_by_pause, lost=lost)

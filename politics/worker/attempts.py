@@ -105,7 +105,8 @@ def _restore_retry(retry: Retry, state: Sequence[object]) -> None:
         object.__setattr__(retry, field.name, value)
 
 
-Retry.__setstate__ = _restore_retry  # type: ignore[attr-defined]  # before Python 3.11.4, `dataclass` replaces a method
+# Before Python 3.11.4, `dataclass` would overwrite a `__setstate__` that is defined in the class body.
+Retry.__setstate__ = _restore_retry  # type: ignore[attr-defined]
 Retry.__module__ = "politics"  # the path that pickles use
 
 
@@ -124,8 +125,8 @@ class Attempts:
         crashes: the runs whose process died.
         errors: the runs that failed under `on_error="retry"`, which reruns them like interrupted ones.
         retries: the retries that have started under `Retry`.
-        retry_ms: when the pending retry is due, or 0 if there is none. For a tick this is Unix time. For a slot, it
-            counts back from the end of the slot.
+        retry_ms: when the pending retry is due, or 0 if there is none. For a tick this is Unix time. Slots do not use
+            the wall clock, so for a slot it is the milliseconds before the slot's end.
     """
 
     crashes: int = 0
@@ -167,7 +168,11 @@ class Attempts:
         return replace(self, retries=self.retries + 1, retry_ms=0)
 
     def progress(self, *, running: bool) -> tuple[float, bool]:
-        """Return a sort key for the states of one slot or tick. A finished one with no pending retry is final."""
+        """Return a sort key for the states of one slot or tick, in which a later state is greater.
+
+        States are ordered by their retries, and then running before finished. A finished state with no pending retry
+        is final, so it sorts after all others.
+        """
         is_final = not running and not self.retry_ms
         if is_final:
             return math.inf, True

@@ -191,7 +191,9 @@ class TokenLifeCycle(LeaseLifeCycle):
             # Read these before the release, which gives every term a reason.
             was_asked = bool(lease.reason)  # e.g. by `politics resign`
             reason = lease.reason or self._end_reason(lease, yielded)
-            has_bid = self._preference.end_term(lease, again=not self._agenda.keeps_lease)
+            # A preferred worker that releases the lease after every iteration bids for the next term.
+            campaigns_again = not self._agenda.keeps_lease
+            has_bid = self._preference.end_term(lease, again=campaigns_again)
         is_routine = reason == ITERATION_OVER_REASON
         self._term_log.ended(term, self._clock.now() - elected_at, reason, is_routine=is_routine)
         self._supervisor.call_hook(self._worker.on_lost, lease, term)  # after the release, because it may be slow
@@ -202,8 +204,9 @@ class TokenLifeCycle(LeaseLifeCycle):
 
     def _hold_back(self, *, was_asked: bool) -> float:
         """Set the head start that others get at the next election, and return the pause before campaigning again."""
+        # A worker that was asked to resign must not win the lease straight back, so it waits as if it had peers.
         rivals = self._rivals.may_exist(has_peers=was_asked or self._has_peers())
-        jitter = self._rng() if self._health.will_rerun else 0.0
+        jitter = self._rng() if self._health.will_rerun else 0.0  # only the pause before a rerun has jitter
         waits = waits_after_term(
             self._health, self._worker.policy, self._iteration_length, rivals=rivals, jitter=jitter
         )
@@ -222,20 +225,30 @@ class TokenLifeCycle(LeaseLifeCycle):
         self._health = self._health.after_election(error)
         if self._health.hook_error:
             self._preference.count_run(self._health.penalty)
+        # Releasing the lease must not cost a run. If one is due, our takeover has already recorded it as started, so
+        # the next leader runs it only under "rerun". If none is due, the next leader runs the following one as usual.
         standby_would_run = not assignment.run or self._worker.on_failover == "rerun"
         return not releases_unused(self._health, standby_would_run=standby_would_run)
 
     def _run_iterations(self, lease: LeaseTerm, assignment: Assignment | None) -> bool:
-        """Run one iteration, or several if the agenda keeps the lease. Return whether failures made us yield."""
+        """Run one iteration, or several if the agenda keeps the lease. Return whether failures made us yield.
+
+        Each `_run_iteration` updates `_health`, from which the loop then decides whether to go on.
+        """
         earlier_failures = self._health.failures
         while assignment and self._run_iteration(lease, assignment):  # None: the term ended during `next`
+            # 1. If `on_elected` has failed, end the term after one run. Only a new term calls the hook again.
             if self._health.hook_error and assignment.run and self._agenda.keeps_lease:
-                break  # only a new term calls `on_elected` again
-            # Only a failure in this term counts: a worker that is re-elected immediately has not run anything yet.
+                break
+
+            # 2. Yield if the job keeps failing. Only a failure in this term counts, because a worker that is re-elected
+            # immediately has not run anything yet.
             if self._health.failures > earlier_failures:
                 has_rivals = self._rivals.seen or self._has_peers()
                 if should_yield(self._health.failures, rivals=has_rivals):
                     return True
+
+            # 3. Wait for the next iteration, and run it if this worker is still to lead.
             is_leading = self._runner.wait_for_next(lease, unless=self._check_orders)
             if not (is_leading and self._stays_leader(lease)):
                 break

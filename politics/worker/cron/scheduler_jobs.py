@@ -47,7 +47,7 @@ def _is_job_of(register: Register, lease: str, scheduler: str) -> bool:
     tick = read_note(record.note)
     if tick is None:
         return False
-    if tick.owner:
+    if tick.owner:  # the length of the owner's name, which is a prefix of the lease name; see `Tick.owner`
         return tick.owner == len(scheduler)
     # The record names no owner, as with `announce=False`. The job is ours unless another possible owner lists it.
     possible_owners = [lease[:end] for end in range(1, len(lease)) if lease[end] == "/"]
