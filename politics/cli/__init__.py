@@ -118,7 +118,11 @@ def _politics(
 
 
 def _force_exit() -> None:
-    """Exit without waiting for other threads. That skips the exit handlers, and `politics cancel` may wait for one."""
+    """Exit without waiting for other threads.
+
+    `os._exit` skips the exit handlers, so this calls `mark_all_ended` itself. That handler records that this process's
+    canceled jobs have ended, which `politics cancel` may be waiting for.
+    """
     try:
         from politics.worker.abandoned import mark_all_ended  # imported late to keep --help fast
 

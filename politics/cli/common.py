@@ -146,8 +146,8 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
         if out.is_screen:
             excess = _table_width(widths) - out.width
             widest = max(widths)
-            spare = widest - MAX_PADDED_WIDTH // 2
-            if 0 < excess <= spare:  # shrinking the widest column is enough
+            min_shrunk_width = MAX_PADDED_WIDTH // 2
+            if 0 < excess <= widest - min_shrunk_width:  # shrinking the widest column is enough
                 widths[widths.index(widest)] -= excess
             return [Text("\n").join(_fold_row(row, widths)) for row in rows]
     return [_pad_row(row, widths) for row in rows]
@@ -235,7 +235,8 @@ def store_options(store: str | None, servers: list[str] | None) -> str:
     return options
 
 
-_IGNORED_SIGNALS = {0, *(getattr(signal, name, 0) for name in ("SIGCHLD", "SIGWINCH"))}  # Windows has neither
+_IGNORED_SIGNALS = {0, *(getattr(signal, name) for name in ("SIGCHLD", "SIGWINCH") if hasattr(signal, name))}
+"""The numbers that end a `pause` but not the command. 0 is a plain wake-up. Windows has neither of the signals."""
 
 
 def pause(signals: SignalQueue, seconds: float) -> None:

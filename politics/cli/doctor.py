@@ -61,7 +61,7 @@ def doctor(
     configured = bool(store or servers or os.environ.get("POLITICS_STORE"))
     if store is None and not configured:
         store = default_store()  # without the usual notice, because a finding gives it
-    protection = Protection(None, None, None, None)  # the keys come from the environment
+    protection = Protection(shared_key=None, secret=None, access=None, tls=None)  # the keys come from the environment
     spinner = err.status("checking the store, the network and the workers")
     with (
         spinner,
@@ -86,8 +86,9 @@ def doctor(
         this_host = normalize_hostname(socket.gethostname())
         mdns_hosts = {peer.host for peer in mdns_peers} - {this_host}
         all_hosts = {peer.host for peer in peers} - {this_host}
+        store_only_hosts = all_hosts - mdns_hosts
         measured = network_probe.measure_network(
-            address_of(register), other_hosts(), len(all_hosts - mdns_hosts), services=remote_services
+            address_of(register), others=other_hosts(), store_only=len(store_only_hosts), services=remote_services
         )
         found = [*check_host(probe.measure_host()), *check_network(measured)]
         found += check_store(register, configured, ttl, peers)
@@ -166,8 +167,10 @@ def _discover_services(register: Register) -> Iterator[Callable[[], tuple[dict[s
             beacon = stack.enter_context(Beacon(interfaces()))
             beacon.browse(ANNOUNCEMENT_KIND, on_sighting)
         board = None
+        # Services may also be announced in an SQLite file. A missing file is skipped, so that it is not created.
         if is_shared(register) or (store_kind(register) == "sqlite" and not is_missing(register)):
-            # `dict` stands for a function that returns no announcements of our own.
+            # `dict` stands for a function that returns no announcements of our own. With `haste=False`, the other
+            # announcements are read only when `discovered` calls `settle`.
             participant = BoardParticipant(ANNOUNCEMENT_KIND, register, dict, on_announcement, haste=False)
             board = join(participant, heartbeat())
             stack.callback(board.leave, participant, GOODBYE_TIMEOUT_SECONDS)

@@ -139,14 +139,16 @@ def _forget_record(register: Register, group: str, record: Record, *, yes: bool)
 
 def _forget_without_record(register: Register, name: str, *, yes: bool) -> None:
     """Retire a sharded group or a scheduler, which have no record of their own, or delete a leftover history."""
+    # The poller returns one row for each job if `name` is a scheduler, and otherwise one row for `name` itself.
     rows = GroupPoller(register, "", [name], no_discovery, asks_leaders=False).poll()
     for row in rows:
         if row.store_error:
             raise StoreUnavailable(row.store_error)
     is_sharded_group = rows[0].group == name and bool(rows[0].shards)
+    is_stopped_scheduler = any(row.stopped for row in rows)  # none of its processes is left
     if is_sharded_group:
         _retire(register, name, rows[0].shards, yes=yes)
-    elif any(row.stopped for row in rows):
+    elif is_stopped_scheduler:
         _retire(register, name, [row.lease for row in rows], yes=yes)
     elif has_history(register, name):
         _delete_history(register, name, yes=yes)

@@ -100,9 +100,11 @@ def history(
         return
     subject = "" if name is None else f" of {name}"
     if matching:
-        if any(run.group != name for run in runs):  # a scheduler's jobs, or the whole store
-            lines = render_runs(matching, scheduler=name or "")
-        else:
+        if name is None:  # the whole store: show each job's full name
+            lines = render_runs(matching, scheduler="")
+        elif any(run.group != name for run in runs):  # a scheduler: show which of its jobs ran
+            lines = render_runs(matching, scheduler=name)
+        else:  # one job: its name needs no column
             lines = render_runs(matching)
         if out.is_screen and limit is None:
             lines = one_screen(lines)
@@ -178,7 +180,9 @@ def one_screen(lines: list[Text]) -> list[Text]:
 def _note(run: RunRecord, removed: dict[str, str]) -> str:
     """Return the line below a run, with what the `removed` cells say that its other cells do not."""
     is_late = run.tick is not None and abs(run.started - run.tick) >= ON_TIME
-    titles = ("tick", "attempt") if is_late or run.outcome != DONE else ("attempt",)
+    # The start time implies the tick of a punctual run. The tick of an unsuccessful one is needed to trigger it again.
+    needs_tick = is_late or run.outcome != DONE
+    titles = ("tick", "attempt") if needs_tick else ("attempt",)
     labels = [f"{title} {removed[title]}" for title in titles if removed.get(title)]
     return ": ".join(filter(None, [", ".join(labels), removed.get("error")]))
 

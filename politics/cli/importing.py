@@ -141,7 +141,14 @@ def _import(location: str) -> ModuleType:
 
 
 def _import_file(path: Path) -> ModuleType:
-    """Import a file once, whether other modules call it `jobs` or `app.jobs`."""
+    """Import a file once, whether other modules call it `jobs` or `app.jobs`.
+
+    For `src/app/jobs.py`, there are up to two attempts:
+
+    1. Import the package `app` if the current `sys.path` finds it, and run the file with or without that package.
+    2. If the file fails because it needs the package (`import app.models` or `from . import models`), add `src` to
+       `sys.path`, and import the file again as `app.jobs`.
+    """
     if not path.is_file():
         raise typer.BadParameter(f"No such file: {path}")
     path = Path(os.path.abspath(path))
@@ -165,16 +172,14 @@ def _import_file(path: Path) -> ModuleType:
 
 def _execute(path: Path, package: str) -> ModuleType:
     """Run a file as a module, registered under its bare name and, if there is a `package`, its dotted name."""
-    if not package:
-        names = [path.stem]
-    elif path.stem == package.partition(".")[0]:  # in app/app.py, `app` is the package
-        names = [f"{package}.{path.stem}"]
-    else:
-        names = [path.stem, f"{package}.{path.stem}"]
+    full_name = f"{package}.{path.stem}" if package else path.stem
+    is_bare_name_taken = path.stem == package.partition(".")[0]  # in app/app.py, `app` is the package
+    short_name = full_name if is_bare_name_taken else path.stem
+    names = [short_name, full_name]  # they may be the same
     # Only relative imports need the dotted name. Otherwise prefer the bare one: it is part of logger names, and of the
     # class names that peers exchange.
     relative_imports = re.search(rb"^[ \t]*from +\.", path.read_bytes(), re.MULTILINE)
-    module_name = names[-1] if relative_imports else names[0]
+    module_name = full_name if relative_imports else short_name
     spec = importlib.util.spec_from_file_location(module_name, path)
     assert spec is not None
     assert spec.loader is not None
@@ -207,7 +212,7 @@ def _import_package(path: Path) -> str:
 
 
 def _package_of(path: Path) -> str:
-    """Return the dotted name under which the file's directory is importable, or ""."""
+    """Return the dotted name under which the current `sys.path` finds the file's directory, or ""."""
     regular_packages_first = sorted(path.parents, key=lambda directory: not _has_init_file(directory))
     for top in regular_packages_first:
         parts = path.parent.relative_to(top.parent).parts
@@ -235,7 +240,7 @@ def _has_init_file(directory: Path) -> bool:
 
 
 def _root_package(path: Path) -> str:
-    """Return the name of the outermost package that contains the file, or ""."""
+    """Return the name of the file's outermost package, or "". It goes by `__init__.py` files, not `sys.path`."""
     packages = [*itertools.takewhile(_has_init_file, path.parents)]
     return packages[-1].name if packages else ""
 
@@ -253,7 +258,7 @@ def _loaded_from(path: Path) -> list[ModuleType]:
 
 
 def _import_as_package_member(path: Path) -> ModuleType:
-    """Import a file as part of its directory's package, so that `from . import other` works."""
+    """Add the directory above the file's outermost package to `sys.path`, and import the file by its dotted name."""
     name = f"{path.parent.name}.{path.stem}"  # its own directory counts even without an __init__.py
     root = path.parent.parent
     while _has_init_file(root):

@@ -234,8 +234,12 @@ class _LockedRun:
     def _wait_for(
         self, target: Lock, signals: SignalQueue, wait: float | None, store_timeout: float | None
     ) -> LeaseTerm:
-        """Wait up to `wait` seconds for the lock, and up to `store_timeout` for an unreachable store."""
-        max_outage = store_timeout
+        """Wait up to `wait` seconds for the lock, and up to `store_timeout` for an unreachable store.
+
+        The two limits differ, so a limited wait has two phases. For example, `--wait 0` gives a restarting store five
+        seconds to respond, but gives up at once if the lock is held.
+        """
+        max_outage = store_timeout  # the limit for each outage, in either phase
         if max_outage is None and wait is None:
             max_outage = self._once_per  # by then cron has started the next run
 
@@ -247,10 +251,14 @@ class _LockedRun:
 
         if wait is None:
             return try_for(None)
-        # The store may get more time than a holder does, so wait for it first. If it responds but the lock is held,
-        # `LockHeld` ends that wait, and the holder gets what is left of `wait`.
+
+        # 1. Wait until the store responds, and take the lock if it is free. If it is held, `InterruptibleWait.report`
+        # raises `LockHeld`.
+        store_wait = max(wait, store_timeout or MIN_STORE_WAIT_SECONDS)
         with contextlib.suppress(LockHeld):
-            return try_for(max(wait, store_timeout or MIN_STORE_WAIT_SECONDS), store_only=True)
+            return try_for(store_wait, store_only=True)
+
+        # 2. Wait for the holder, for what is left of `wait`.
         return try_for(max(0.0, wait - self._waited()))
 
     def _waited(self) -> float:
@@ -265,7 +273,7 @@ class _LockedRun:
         if age:
             raise Skipped(f"Skipping {self._name}: a run that started {age} succeeded")
         self._earlier_runs = last_run_metadata(view.record)
-        if not self._shared:
+        if not self._shared:  # a reader may join holders that are still running, which must not count as crashed
             self.predecessor = view.record
         return self._earlier_runs
 
@@ -274,10 +282,12 @@ class _LockedRun:
         if isinstance(exc, NotElected) and (self._once_per or self._hold):
             with contextlib.suppress(StoreUnavailable):
                 record = look(register, self._name)
-                held = held_since(record, wall_ms(), self._waited(), self._once_per, self._hold, utc_offset)
-                if held:  # reported even with --quiet, or a hung run would stop the job unnoticed
+                held_seconds = held_since(record, wall_ms(), self._waited(), self._once_per, self._hold, utc_offset)
+                # It is 0 unless the holder is a run from an earlier period. That run may be hung and would stop the job
+                # unnoticed, so it is reported even with --quiet.
+                if held_seconds:
                     advice = "Use --time-limit to stop hung runs"
-                    return f"{exc} for {format_duration(held)}, so this run is skipped. {advice}"
+                    return f"{exc} for {format_duration(held_seconds)}, so this run is skipped. {advice}"
         if self._quiet and not isinstance(exc, ParentLockDeadlock):
             return ""
         return str(exc)
@@ -288,10 +298,12 @@ class _LockedRun:
             waited = acquired_at - self._started
             runs = metadata_after_success(self._earlier_runs, self._once_per, acquired_ms, waited)
             record_success(term, runs)
-            if ON_TIME_KEY not in runs and sys.stderr.isatty():  # probably a manual test of a new crontab line
+            has_regular_runs = ON_TIME_KEY in runs  # set once two runs have started a whole number of periods apart
+            if not has_regular_runs and sys.stderr.isatty():  # probably a manual test of a new crontab line
                 quiet_period = format_duration(self._once_per * (1 - PERIOD_SLACK))
                 print_error(f"{self._name}: this run counts, so further runs are skipped for {quiet_period}")
         elif self._hold and self._is_exclusive:
+            # `politics status` reads this time. It has a key of its own, so that it does not make --once-per skip runs.
             record_success(term, {**self._earlier_runs, LAST_HOLD_KEY: acquired_ms})
 
 
@@ -348,17 +360,22 @@ class InterruptibleWait(WaitStrategy):
         if self._store_only and not trouble:
             raise LockHeld
         store_down = trouble is not None
-        has_switched = store_down != self._store_down
+        has_switched = store_down != self._store_down  # always true for the first attempt
         if has_switched:
             self._state_since = self._clock.now()
-        if trouble and self._max_outage and self._clock.now() - self._state_since >= self._max_outage:
-            raise trouble
+        if trouble and self._max_outage:
+            outage_seconds = self._clock.now() - self._state_since
+            if outage_seconds >= self._max_outage:
+                raise trouble
         if has_switched and not self._once:
-            if store_down:
-                print_error(f"Waiting for the store: {trouble}")
-            elif not self._quiet:
-                print_error(f"Waiting for {name}: it is held, or is new in this store")
+            self._print_reason(name, trouble)
         self._store_down = store_down
+
+    def _print_reason(self, name: str, trouble: StoreUnavailable | None) -> None:
+        if trouble is not None:
+            print_error(f"Waiting for the store: {trouble}")
+        elif not self._quiet:
+            print_error(f"Waiting for {name}: it is held, or is new in this store")
 
 
 def record_success(term: LeaseTerm, runs: Mapping[str, int]) -> None:

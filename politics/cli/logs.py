@@ -257,12 +257,19 @@ def _json_from_the_first_record(default: logging.Handler) -> Iterator[None]:
 
 
 def _complete_handlers(default: logging.Handler, *, as_json: bool) -> None:
-    """Add `default` to the root logger, unless the application's own handlers take its place."""
+    """Reconcile the root logger's handlers with what the application has configured so far.
+
+    This is safe to repeat: with `as_json`, it runs before each record while the application loads.
+
+    1. Add `default` if there is no handler, or if `as_json` needs a console and there is none. Remove it again once the
+       application has added a console handler, or each line would appear twice.
+    2. Replace Python's default handler with `default`. With `as_json`, switch the other console handlers to JSON.
+    """
     handlers = [handler for handler in logging.root.handlers if not isinstance(handler, logging.NullHandler)]
     consoles = [handler for handler in handlers if _is_console(handler)]
     if not handlers or (as_json and not consoles):
         logging.root.addHandler(default)
-    elif default in consoles and len(consoles) > 1:  # the application has added its own since the last call
+    elif default in consoles and len(consoles) > 1:
         logging.root.removeHandler(default)
         consoles.remove(default)
     for handler in consoles:

@@ -139,7 +139,7 @@ def register(
         )
         handled = set[int](STOP_SIGNALS)
         if command:
-            handled = _server_signals() - _ignored_signals()
+            handled = _server_signals() - _ignored_signals()  # `run_server` catches the ignored ones later
         signals = stack.enter_context(SignalQueue(*handled))
         stack.enter_context(notifying_systemd())
         report_registration(registry, service, uses_mdns=not where.uses_store and where.ring is None)
@@ -183,7 +183,8 @@ def run_server(
     except OSError as exc:
         raise start_error(command, exc) from exc
     try:
-        # The command has inherited which signals to ignore, as under nohup(1), but may install handlers for them.
+        # Signals that we ignore, as under nohup(1), are forwarded too, because the command may install handlers for
+        # them. Catch them only now that it has started, so that it has inherited them as ignored.
         ignored = _ignored_signals()
         for number in ignored:
             signal.signal(number, lambda received, _frame: signals.put(received))

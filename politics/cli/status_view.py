@@ -31,8 +31,8 @@ _LOCAL_STORE_URL = r"(sqlite|memory):|[a-z+]+://(/|localhost\b|127\.|\[::1\])"
 def render_status(rows: list[Row], notes: Sequence[str] = (), *, wide: bool = False) -> Text:
     """Render one line per group, with its problems and members below it. Nothing is truncated."""
     table = _fitting_table(rows, wide)
-    lines = _with_title(table)
-    for row, line in zip(rows, lines[1:], strict=True):
+    title, *group_lines = _with_title(table)
+    for row, line in zip(rows, group_lines, strict=True):
         details = [*_problem_lines(row), *_run_age(row)]
         if wide:
             details += _moved_cells(row, table[0])
@@ -40,9 +40,8 @@ def render_status(rows: list[Row], notes: Sequence[str] = (), *, wide: bool = Fa
             details += _unlisted_leader(row)
         _colour_state(line, row)
         line.append_text(_details([*details, *detail_lines(row, wide), *_announced_store(row)]))
-    if rows:
-        lines += _schedulers(rows, wide)
-    else:
+    lines = [title, *group_lines, *_schedulers(rows, wide)]
+    if not rows:
         lines = [styled(("no groups", "bold"))]
     affected = _affected(rows)
     if affected and _fills_screen(lines):
@@ -91,7 +90,11 @@ def _summary(rows: list[Row], notes: Sequence[str], wide: bool, room: int) -> li
 
 
 def _summary_table(rows: list[Row]) -> Table:
-    """Return the table of a summary. It lists no members, so other columns make way for the leaders of workers."""
+    """Return the table of a summary.
+
+    A summary lists no members, so only the "leader" column names a leader. If that column does not fit, others are
+    dropped instead. This is not done if there are scheduler jobs, which have a leader only while they run.
+    """
     table = _fitting_table(rows, wide=False)
     has_scheduler = any(row.scheduler for row in rows)
     if "leader" in table[0] or has_scheduler:

@@ -99,10 +99,12 @@ class Command(WrappedHelp, TyperCommand):
         before = args[:end]
         after = args[end + 1 :]
         try:
-            if after and is_command(after) and not self._has(ctx, before, arguments[0]):
-                # Without COMMAND, the parser reports NAME as missing instead of taking it from there.
-                return super().parse_args(ctx, [*before])
-            return super().parse_args(ctx, [*args])
+            only_command_follows = bool(after) and is_command(after)
+            lacks_name = only_command_follows and not self._has(ctx, before, arguments[0])
+            # In `politics lock -- ls -l`, the parser would take `ls` as NAME. Hide the command from it, so that it
+            # raises the error for a missing NAME.
+            words = before if lacks_name else args
+            return super().parse_args(ctx, [*words])
         except Exception as exc:
             # Duck-typed, as in `_restyle_usage_error`: first a bad option, then a missing argument.
             if hasattr(exc, "option_name") and not has_dashes:
@@ -138,7 +140,13 @@ def is_command(words: list[str]) -> bool:
 
     NAME belongs before `--`, but is also accepted after it for compatibility.
     """
-    return len(words) < 2 or shutil.which(words[0]) is not None or shutil.which(words[1]) is None
+    if len(words) < 2:
+        return True
+    starts_with_program = shutil.which(words[0]) is not None
+    if starts_with_program:
+        return True
+    has_program_after_name = shutil.which(words[1]) is not None  # as in `-- backup tar -c`
+    return not has_program_after_name
 
 
 class HealthCheckCommand(Command):

@@ -85,7 +85,8 @@ def work(
 
     Example: politics work app.jobs:jobs --queues mail,video
     """
-    require_extra("A Scheduler is started with `politics run`. A job queue")
+    scheduler_hint = "A Scheduler is started with `politics run`."
+    require_extra(f"{scheduler_hint} A job queue")  # the error continues with "needs the jobs extra"
     if processes and concurrency:
         raise typer.BadParameter("--processes cannot be combined with --concurrency: each process runs one job")
     if processes and not hasattr(os, "killpg"):
@@ -96,6 +97,8 @@ def work(
         names = [name for name in ",".join(queues).split(",") if name]
     with application_logging(log_level, as_json=log_json):
         jobs = load(target)
+    # With --processes, this worker never starts: it only validates the options and finds the queues. Each child creates
+    # its own, which is `alone` in its process and may therefore exit to enforce a job's timeout.
     try:
         worker = JobWorker(jobs, names, concurrency=concurrency or 10, grace=grace, alone=bool(processes))
     except BadJob as exc:
@@ -106,7 +109,7 @@ def work(
     begin: LifeCycleFactory
     healthy: Callable[[], bool]
     with contextlib.ExitStack() as stack:
-        if processes:  # `worker` never starts here: each child process creates its own
+        if processes:
             options = {"target": target, "queues": names, "level": log_level, "as_json": log_json, "path": path}
             command = functools.partial(_child_command, {"grace": grace, **options})
             on_result = worker.on_end if metrics else None
@@ -124,7 +127,11 @@ def work(
 
 
 def _child_command(options: dict[str, object], result_fd: int | None, crew: str) -> list[str]:
-    """Return the command line that calls `work_alone` with these arguments. `options["path"]` is `sys.path`."""
+    """Return the command line that calls `work_alone` with these arguments.
+
+    `options["path"]` becomes the child's `sys.path`. `crew` is a tag that all children of this command share in their
+    lease holder names, because a host name and pid are not unique across containers.
+    """
     return [sys.executable, "-P", "-c", CHILD_SCRIPT, json.dumps({"result_fd": result_fd, "crew": crew, **options})]
 
 
