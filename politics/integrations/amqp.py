@@ -139,7 +139,9 @@ class ElectedConsumer(Daemon):
         # RabbitMQ closes a connection after two or three missed heartbeats: when the lease expires or soon after.
         self._politics_heartbeat = max(1, round(self._politics_ttl / 2))
         self._politics_clock = SystemClock()
+        # With `confirm_publish`, a handler that publishes on `message.channel` waits for RabbitMQ's confirmation.
         self._politics_broker = self._politics_connect(broker, confirm_publish=True)
+        # For dead letters. `_politics_copy` waits for the confirmation itself, and checks the term meanwhile.
         self._politics_publisher = self._politics_connect(broker)
         self._politics_log_throttle = LogThrottle(log, self._politics_clock)
         find_store(options.get("store"), options.get("servers"))  # only to reject a bad store now
@@ -203,11 +205,18 @@ class ElectedConsumer(Daemon):
     # The methods below run on the `LeaderLoop` thread.
 
     def _politics_lead(self, term: LeaseTerm, streak: FailureStreak) -> None:
-        """Consume until `term.lost` is set, reconnecting as needed."""
+        """Consume until `term.lost` is set, reconnecting as needed.
+
+        Each term creates three attributes here, which the methods below share:
+
+        - `_politics_last_contact`: the time from which an outage counts. `_politics_receive` advances it after each
+          successful poll, and `_politics_handle` after each handler, so that a slow handler is not an outage.
+        - `_politics_wake`: set when the term is lost, which ends every backoff.
+        - `_politics_health`: records failures in the lease.
+        """
         errors = (*self._politics_broker.connection_errors, *self._politics_broker.channel_errors)
-        # An outage counts from here, and later from the last successful poll or the end of the last handler.
         self._politics_last_contact = self._politics_clock.now()
-        self._politics_wake = threading.Event()  # ends every backoff when the term is lost
+        self._politics_wake = threading.Event()
         term.lost.subscribe(self._politics_wake.set)
         max_outage = max(MAX_OUTAGE_SECONDS, 3 * self._politics_ttl)
         dead_letter = functools.partial(self._politics_dead_letter, term)
@@ -303,17 +312,21 @@ class ElectedConsumer(Daemon):
         return bool(inbox)
 
     def _politics_handle(self, message: Message, retrier: MessageRetrier, heartbeats: Heartbeats) -> None:
-        """Run the handler with retries, then acknowledge the message."""
+        """Run the handler with retries, then acknowledge the message.
+
+        It is not acknowledged here if the handler has already acknowledged, rejected or requeued it. Nor is it if the
+        term ends before it succeeds: RabbitMQ then requeues it when the connection closes.
+        """
         try:
             with heartbeats.in_background():
-                finished = retrier.handle(message)
+                needs_ack = retrier.handle(message)
         finally:
             self._politics_last_contact = self._politics_clock.now()
         # If RabbitMQ has closed the channel, this raises, and the retrier keeps its progress for the redelivery.
         drain_pending(message.channel.connection)
-        if finished:
+        if needs_ack:
             message.ack()
-        if message.acknowledged:
+        if message.acknowledged:  # by us or by the handler; kombu also sets this for `reject` and `requeue`
             retrier.forget(message)
 
     def _politics_dead_letter(self, term: LeaseTerm, message: Message, failure: Exception) -> None:

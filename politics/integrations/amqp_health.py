@@ -29,7 +29,7 @@ class ConsumerHealth:
     def gave_up(self, error: str) -> None:
         """Note that a message has failed permanently. That is reported until another succeeds, or for a minute."""
         self._streak.fail(error)
-        self._streak.start()  # the failure expires if no other follows
+        self._streak.start()  # a failure never expires by itself; this starts the minute after which it does
         self._blocked_since = math.inf
         self._has_given_up = True
 
@@ -39,7 +39,7 @@ class ConsumerHealth:
         self.idle()
 
     def idle(self) -> None:
-        """Note that the consumer is subscribed, and no message is waiting."""
+        """Note that the consumer is subscribed, and no error is holding up its messages."""
         self._blocked_since = math.inf
         if not self._has_given_up:
             self._streak.clear()

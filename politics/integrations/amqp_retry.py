@@ -91,19 +91,20 @@ class MessageRetrier:
         del self._progress[queue_of(message)]
 
     def _retry(self, message: Any, progress: MessageProgress) -> None:
-        """Call the handler until it succeeds or runs out of attempts, then mark the message as finished.
+        """Call the handler until it succeeds. If it runs out of attempts, dead-letter the message.
 
-        It is not marked if the handler has settled it, or if it must go back to the queue.
+        Either way, `progress.finished` is then set, so that the consumer acknowledges the message. It is not set if the
+        handler has acknowledged, rejected or requeued the message itself, or if the term ends during the retries.
         """
         term = self._term
 
-        def is_settled() -> bool:
-            """Return whether the message is out of our hands: the term is over, or the handler has settled it."""
+        def cannot_retry() -> bool:
+            """Return whether the term is over, or the handler has acknowledged, rejected or requeued the message."""
             return term.lost.is_set() or message.acknowledged
 
-        def should_stop(_state: RetryCallState) -> bool:
+        def count_failure_and_check_stop(_state: RetryCallState) -> bool:
             progress.failures += 1  # tenacity calls this once after each failure
-            return is_settled() or progress.failures == self._attempts
+            return cannot_retry() or progress.failures == self._attempts
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
@@ -120,7 +121,7 @@ class MessageRetrier:
             retry=retry_if_exception(lambda exc: isinstance(exc, Exception) and not isinstance(exc, LeadershipLost)),
             wake=self._wake,
             remaining=term.remaining,
-            stop=should_stop,
+            stop=count_failure_and_check_stop,
             before_sleep=log_retry,
         )
         try:
@@ -129,17 +130,20 @@ class MessageRetrier:
         except LeadershipLost:
             raise
         except Exception as exc:
-            if is_settled():
+            if cannot_retry():
                 text = "%s: a message from %s failed and will not be retried here"
                 log.exception(text, self._group, queue_of(message))
                 if message.acknowledged:
                     self._health.gave_up(summarize(exc))
                 return
-            self._dead_letter(message, exc)  # `should_stop` ended the retries because the attempts are used up
+            self._dead_letter(message, exc)  # the attempts are used up
             self._health.gave_up(f"a message was dead-lettered: {summarize(exc)}")
+
+        # The message has now been handled or dead-lettered.
         if not term.valid:
             log.error("%s: the lease expired before a message was done: it may be handled twice", self._group)
-        progress.finished = not message.acknowledged
+        needs_our_ack = not message.acknowledged
+        progress.finished = needs_our_ack
 
     def _perform(self, message: Any) -> None:
         problem = describe_unrun_result(self._work(message, self._term))

@@ -120,6 +120,15 @@ def _with_longer_grace(job: Any, seconds: float) -> Any:
 class LeaderJobs:
     """Ties a scheduler to a lease. Returned by `run_on_leader`."""
 
+    # Two threads cooperate. The scheduler's thread submits jobs in `_process_jobs_if_leading`, and the `LeaderLoop`
+    # thread runs `_lead` for each term:
+    #
+    # - `_lead` sets `_term` to allow submissions, and clears it to stop them.
+    # - The scheduler sets `_wakeup` after it submits, so that `_lead` writes the submitted time to the record.
+    # - The scheduler sets `_query_started_at` while it uses the job stores, so that `_lead` can resign if one hangs.
+    # - Before a handover, `_lead` waits for APScheduler's job store lock. If that times out, it sets `_abandoned`, so
+    #   that the blocked scheduler submits nothing when it resumes.
+
     def __init__(self, scheduler: BaseScheduler, name: str, grace: Duration, options: Options) -> None:
         self._scheduler = scheduler
         self._name = name
@@ -129,7 +138,7 @@ class LeaderJobs:
         self._clock = SystemClock()
         self._log_throttle = LogThrottle(log, self._clock)
         self._submitted_ms = 0  # the latest run time submitted here or, according to the record, by another leader
-        self._query_started_at = math.inf  # start of the job store query in progress, if any
+        self._query_started_at = math.inf  # start of the job store query in progress; infinite if there is none
         self._term: LeaseTerm | None = None
         """The term in which jobs may be submitted, if any."""
         self._abandoned: LeaseTerm | None = None
@@ -170,7 +179,7 @@ class LeaderJobs:
         term = self._term
         if not (term and term.valid and self._scheduler.running):
             return None
-        # `time.localtime()` may show the last second for some milliseconds: see `tick_ms`.
+        # `time.localtime()` lags by a few milliseconds. Wait for it, or a job due at midnight could see the old date.
         if tick_ms() // 1000 != wall_ms() // 1000:
             return CLOCK_RECHECK_SECONDS
         stores = tuple(self._scheduler._jobstores.values())
@@ -180,7 +189,7 @@ class LeaderJobs:
             self._query_started_at = self._clock.now()
             for store in shared:
                 store.get_next_run_time()
-            if self._term is not term or not term.valid:
+            if self._term is not term or not term.valid:  # the term may have ended during a slow probe
                 return None
             with self._guarding_due_jobs(stores, term), self._excusing_first_election():
                 wait: float | None = self._process()
@@ -327,7 +336,7 @@ class LeaderJobs:
         finally:
             self._term = None
             unsubscribe()
-        if not term.lost.is_set():
+        if not term.lost.is_set():  # `_record_submissions` gave up: renewals are failing, or a job store hangs
             raise LeadershipLost(f"{self._name}: the lease was not renewed in time: not starting any more jobs")
 
     def _wait_for_scheduler(self) -> bool:
@@ -358,9 +367,12 @@ class LeaderJobs:
                 if job.next_run_time is None or job.next_run_time > latest:  # a job without a next time is paused
                     continue
                 log.info("%s: skipping the runs of %r that were due under an earlier leader", self._name, job.name)
+                # Some triggers ignore `after`, so step through their run times until one is past `latest`.
                 previous = None
                 following = job.trigger.get_next_fire_time(None, after)
-                while following not in (None, previous) and following <= latest:  # some triggers ignore `after`
+                while following is not None and following <= latest:
+                    if following == previous:  # the trigger does not advance
+                        break
                     previous = following
                     following = job.trigger.get_next_fire_time(following, after)
                 if following is None:

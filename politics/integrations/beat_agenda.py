@@ -28,6 +28,10 @@ LastRun = Callable[[Any, int, int, Any], datetime]
 class BeatAgenda:
     """Tracks which ticks have been sent and which is next.
 
+    `position` is stored in the lease record (see `beat_record`). The rest is a cache, which `start_over` drops: `next`
+    takes the earliest time in `_check_at`, begins a batch there, and fills `_queue` with the entries that are due in
+    it. `sent` then removes them one at a time.
+
     Args:
         scheduler: the Celery scheduler that holds the entries.
         last_run: returns the `last_run_at` from which a schedule computes its next tick.
@@ -101,6 +105,7 @@ class BeatAgenda:
         assert self.position is not None
         tick = to_datetime(self.position.at, UTC)
         if is_row(entry) and digest_of(entry.name) in self._overdue:
+            # The batch's time is only when this beat noticed the row. Use the row's own tick, as any beat would.
             return min(tick, first_unsaved_tick(entry))
         return tick
 
@@ -127,12 +132,14 @@ class BeatAgenda:
 
     def _next_due(self, position: Position, now: int) -> int | None:
         """Return the earliest instant after the position at which an entry may be due, or None without entries."""
-        self._read_entries()
+        self._read_entries()  # if they have changed, this empties `_check_at`, so that all count as new
         for digest, entry in self._entries.items():
             is_new = digest not in self._check_at
             if is_new or self._check_at[digest] <= position.at:
                 is_due, check_at = self._is_due(entry, position, position.at)
-                if is_new and is_due:  # the position has passed its tick, and `check_at` is for the one after that
+                if is_new and is_due:
+                    # The entry was already due when it was read, like a one-off task whose time has passed. Schedule it
+                    # for now, because `check_at` is the time of its following tick.
                     self._overdue.add(digest)
                     check_at = max(now, position.at + 1)
                 self._check_at[digest] = check_at
@@ -154,7 +161,11 @@ class BeatAgenda:
         return unsent
 
     def _is_due(self, entry: Any, position: Position, sent: int) -> tuple[bool, int]:
-        """Return whether an entry has a tick in (`sent`, `position.at`], and when to check it again."""
+        """Return whether an entry has a tick in (`sent`, `position.at`], and when to check it again.
+
+        A django-celery-beat row normally counts from its own saved run instead of `sent`, so it can be due even if that
+        range is empty.
+        """
         try:
             due, seconds = self._call_is_due(entry, position, sent)
             if seconds is None and not due:  # as Celery does
@@ -181,11 +192,15 @@ class BeatAgenda:
     def _last_run_of_row(self, entry: Any, position: Position, sent: int) -> datetime:
         """Return a row's last run, including runs that an older release has sent without saving them."""
         last = saved_run(entry)
-        if to_instant(last) < position.saved and position.may_be_unsaved(to_instant(first_unsaved_tick(entry))):
-            # That release went by the position alone. It may have stopped in the middle of its last batch.
-            until = min(sent, position.saved)
-            return self._last_run(entry.schedule, position.since, until, self._scheduler.app.timezone)
-        return last
+        has_run_since_upgrade = to_instant(last) >= position.saved
+        if has_run_since_upgrade:
+            return last
+        next_tick = to_instant(first_unsaved_tick(entry))
+        if not position.may_be_unsaved(next_tick):
+            return last
+        # The older release went by the position alone. It may have stopped in the middle of its last batch.
+        until = min(sent, position.saved)
+        return self._last_run(entry.schedule, position.since, until, self._scheduler.app.timezone)
 
 
 def to_datetime(instant: int, zone: Any) -> datetime:

@@ -40,6 +40,7 @@ class Position:
     at: int
     entry: str = ""
     saved: int = 0
+    """The value of `at` at the upgrade from version 0.4.0 or earlier, which saved runs late. 0 if there was none."""
 
     @classmethod
     def first(cls, now: int) -> "Position":

@@ -73,7 +73,8 @@ MAX_TICK_SECONDS = 1.0
 def last_run(when: Any, since: int, sent: int, zone: Any) -> datetime:
     """Return the `last_run_at` that makes a schedule yield its first tick after `sent`.
 
-    For a crontab this is usually `sent` itself.
+    For a crontab or a custom schedule this is `sent` itself, except for a crontab just after a DST change. For an
+    interval it is the last tick up to `sent`, and for a solar schedule it is a time between two events.
 
     Args:
         when: the entry's schedule.
@@ -92,7 +93,8 @@ def last_run(when: Any, since: int, sent: int, zone: Any) -> datetime:
         if has_dst_changed:
             # Counting from after the change would drop a run in the skipped hour, or double one in the repeated hour.
             return _last_before(when, earlier, until, zone, gap=timedelta())
-    if not isinstance(when, schedule) or when.run_every <= timedelta():
+    is_interval = isinstance(when, schedule) and when.run_every > timedelta()
+    if not is_interval:  # any other crontab, or a custom schedule
         return to_datetime(sent, zone)
     if not when.relative:
         step_microseconds = when.run_every // timedelta(microseconds=1)
@@ -107,7 +109,7 @@ def last_run(when: Any, since: int, sent: int, zone: Any) -> datetime:
 
 
 def _last_before(when: Any, start: datetime, until: datetime, zone: Any, gap: timedelta) -> datetime:
-    """Return the last event between `start` and `until`, or `start` if there is none.
+    """Return the time `gap` after the last event between `start` and `until`, or `start` if there is none.
 
     Each search resumes `gap` after the previous event.
     """
@@ -254,13 +256,18 @@ class LeaderScheduler(Scheduler):
                 term.resign()
 
     def _plan(self, view: View) -> Note | None:
-        """Read the position from the lease record, and return the metadata for our takeover, or None to wait."""
+        """Read the position from the lease record, and decide whether to take over.
+
+        Return None to wait, or else the function that supplies the metadata for each write of the record.
+        """
         self._agenda.learn(Position.read(view.record.note) if view.record else None)
         if self._agenda.position is None and view.record is not None:
-            # The store may have lost the record. Other beats may still remember the position, so give them one lease
-            # TTL to win first.
-            free_at = view.free_at(self._policy)
-            if self._clock.now() < free_at + self._policy.ttl and not self._register.remembers(2 * self._policy.ttl):
+            # The record has no position, so it may be the vacant one that replaces a lost record. Other beats may still
+            # remember the position, so give them one lease TTL to win first. That is unnecessary if the store is
+            # certain that it has lost nothing recently.
+            head_start_ends = view.free_at(self._policy) + self._policy.ttl
+            recent_seconds = 2 * self._policy.ttl  # the wait for a vacant record, plus the head start
+            if self._clock.now() < head_start_ends and not self._register.remembers(recent_seconds):
                 return None
         return self._metadata
 

@@ -105,7 +105,7 @@ class RemoteLogHandler(logging.Handler):
         try:
             attributes = _serialize(record)
             sender = self._sender.peek()
-            if not sender:  # the first record in a forked child
+            if not sender:  # the constructor has created the parent's, so this is the first record in a forked child
                 sender = self._sender.get()
                 Finalize(None, self.close, exitpriority=0)  # the children of `multiprocessing` do not run `atexit`
             sender.put(attributes)
@@ -144,6 +144,10 @@ class _Sender:
             self._dropped += 1
 
     def close(self) -> None:
+        """Let the thread send what is buffered, and end it.
+
+        The rest of the buffer is dropped if the collector is known to be down, a send fails, or the time is up.
+        """
         if self._closing:
             return
         self._closing = True
