@@ -48,19 +48,30 @@ def shadowed_settings(worker: object, defaults: type, given: Container[str]) -> 
 
 
 def is_application_attribute(worker: object, name: str) -> bool:
-    """Return whether the non-default attribute `name` belongs to the application rather than being the setting."""
+    """Return whether the non-default attribute `name` belongs to the application rather than being the setting.
+
+    `name` is `time_limit`, `schedule`, `on_error` or one of `SCHEDULE_OPTIONS`. Do not ask about an `on_error` that
+    holds a `Retry`: the caller recognizes that as the setting, and this function does not.
+    """
     value = getattr(worker, name)
     if name == "time_limit":
         return not is_time_limit(value) or uses_attribute(type(worker), name)
-    if not _predates_schedules(worker):
+    if not _predates_schedules(worker):  # its base class has always had the other settings
         return False
     if name in SCHEDULE_OPTIONS:
         return not _has_schedule(worker)
-    if isinstance(value, str):
+    if name == "schedule":
+        return _is_application_schedule(worker, value)
+    return not isinstance(value, str)  # a string in `on_error` is the setting, so that a typo raises an error
+
+
+def _is_application_schedule(worker: object, value: object) -> bool:
+    """Return whether `value`, the `schedule` attribute of a `TokenWorker`, belongs to the application."""
+    if isinstance(value, str):  # always the setting, so that a typo in a cron expression raises an error
         return False
-    if name == "schedule" and (isinstance(value, timedelta) or _contains_cron(value)):
-        # It looks like a schedule of the wrong type, which is an error unless the class itself uses it.
-        return uses_attribute(type(worker), name)
+    resembles_schedule = isinstance(value, timedelta) or _contains_cron(value)
+    if resembles_schedule:  # it is meant as the setting, unless the class itself uses it
+        return uses_attribute(type(worker), "schedule")
     return True
 
 
@@ -78,20 +89,21 @@ def is_time_limit(value: object) -> bool:
 def may_be_application_name(worker: object, setting: str, value: object) -> bool:
     """Return whether an attribute that is spelled almost like `setting` may belong to the application.
 
-    A value that looks like a store or a schedule never does: ignoring it could elect two leaders, or run the job at
-    the wrong time.
+    If it may, the caller only warns, so that a class written for an earlier release keeps working. A value that looks
+    like a store or a schedule never does: ignoring it could elect two leaders, or run the job at the wrong time.
     """
-    if setting == "time_limit":
+    if setting == "time_limit":  # a worker of any class may be older than this setting
         return True
-    if not _predates_schedules(worker) or _has_schedule(worker):
+    may_be_written_for_0_1_0 = _predates_schedules(worker) and not _has_schedule(worker)
+    if not may_be_written_for_0_1_0:
         return False
     if setting == "schedule":
         looks_like_schedule = isinstance(value, str) and _contains_cron(value)
         return not looks_like_schedule
     has_store = any(getattr(worker, name, None) is not None for name in _STORE_SETTINGS)
-    if setting not in _STORE_SETTINGS or has_store:
-        return True
-    return not _looks_like_store(value)
+    if setting in _STORE_SETTINGS and not has_store:
+        return not _looks_like_store(value)
+    return True
 
 
 def _looks_like_store(value: object) -> bool:

@@ -33,11 +33,12 @@ def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float,
     if found:
         return found
     if not status.succeeded:
-        is_lost = status.state in (LeaseState.VACANT, LeaseState.RESTORED) and has_members
+        awaits_first_leader = status.state in (LeaseState.VACANT, LeaseState.RESTORED)
+        is_lost = awaits_first_leader and has_members
         if is_lost or status.state is LeaseState.MISSING:
             return Recency(None, "The store has no record of a run. It may have been restarted.")
-        is_continuous = status.kind is JobKind.CONTINUOUS or (has_members and not status.has_runs)
-        if is_continuous:
+        is_worker_without_runs = has_members and not status.has_runs  # its record may look like a lock's
+        if status.kind is JobKind.CONTINUOUS or is_worker_without_runs:
             return _first_of(problems, Reason.FAILING) or _led_since(status, earliest)
     level, text = _succeeded_since(status, earliest)
     if level is Severity.CRITICAL and status.hook_error:
@@ -75,6 +76,7 @@ def _succeeded_since(status: LeaseStatus, earliest: float) -> Recency:
         return Recency(level, f"The last successful run started at {format_time(status.succeeded)}.")
     if status.work in (ticks.NONE, ticks.RUNNING) and not status.failures.count:
         elected = status.fence / 1000  # a fencing token approximates the election time
+        # A renewal counts as activity only during a run. A leader that renews but never starts one must not pass.
         last_active = status.written if status.unfinished else elected
         if last_active >= earliest:
             return Recency(None, "No finished run is recorded yet.")

@@ -77,7 +77,11 @@ class LeaseStatus:
     takeover: Takeover | None = None
     """Who has recently replaced a leader that had stopped responding."""
     announced_as: str | None = None
-    """The group or scheduler under which the record's writer can be discovered, if the record says so."""
+    """The name under which the record's writer can be discovered.
+
+    A scheduled `TokenWorker` writes the lease's own name, and a `Scheduler` writes the scheduler's name. It is None if
+    the record does not say.
+    """
 
     # The current or last run.
     work: str | None = None
@@ -142,7 +146,10 @@ class LeaseStatus:
 
     @property
     def is_held_between_runs(self) -> bool:
-        """Whether the record says that it is a scheduled `TokenWorker`'s. A live one would hold the lease."""
+        """Whether a live process would hold the lease between runs, according to the record.
+
+        A scheduled `TokenWorker` does, unlike a `Scheduler`. It is recognized by announcing the lease's own name.
+        """
         return self.announced_as == self.name
 
     @property
@@ -212,7 +219,7 @@ def read_status(name: str, record: Record | None, written: float, now: float) ->
     )
     if record.takeover and record.takeover.is_recent(now * 1000):
         status = replace(status, takeover=record.takeover)
-    slot = slots.read_note(record.note, written, math.inf)
+    slot = slots.read_note(record.note, written, length=math.inf)  # an observer does not know the iteration length
     if slot:
         return _with_slot(status, slot, record)
     tick = ticks.read_note(record.note)

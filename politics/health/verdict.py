@@ -280,10 +280,12 @@ def _without_record(status: LeaseStatus, now: float, evidence: Evidence) -> Prob
 
 def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Problem | None:
     """Return the problem with a lease that its last leader has released."""
-    if evidence.has_process is False:
+    have_all_stopped = evidence.has_process is False
+    is_process_unknown = evidence.has_process is None
+    if have_all_stopped:
         advice = forget_advice(status.scheduler or status.name, retired=status.retired)
         return Problem(Reason.STOPPED, f"No leader: all its processes have stopped. Start one. {advice}")
-    if status.is_held_between_runs and not evidence.has_process:
+    if status.is_held_between_runs and is_process_unknown:
         # A standby that we cannot see would take over soon, without waiting for the next tick or the end of a pause.
         return _slow_handover(status, status.written, now, evidence)
     since = _needs_leader_since(status)
@@ -297,6 +299,8 @@ def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Probl
 def _slow_handover(status: LeaseStatus, since: float, now: float, evidence: Evidence) -> Problem | None:
     """Return the problem with a released lease that has needed a leader from `since` on, if that is too long."""
     allowed_seconds = HANDOVER_SECONDS
+    # After a failure, a worker may pause before it campaigns again. An interval job gets that time only if a live
+    # process is known, because its record cannot show that all its processes have stopped.
     may_back_off = evidence.has_process or status.kind is not JobKind.INTERVAL
     if status.failures.count and may_back_off:
         allowed_seconds += MAX_RETRY_PAUSE_SECONDS
@@ -331,20 +335,31 @@ def _attempts_being_retried(status: LeaseStatus) -> int:
 
 
 def _last_run(status: LeaseStatus) -> Problem | None:
-    """Return the problem with the job's latest runs. A backfill counts only if it has repaired them."""
+    """Return the most severe problem with the job's latest runs.
+
+    The failure count and `status.latest` ignore a backfill, unless the worker has recorded it as a repair.
+    """
     count = status.failures.count
     why = f": {status.failures.error}" if status.failures.error else "."
     run = "scheduled run" if status.backfill else "run"
     retried = _attempts_being_retried(status)
-    if count - retried >= FAILURES_BEFORE_YIELDING:
+    final_failures = count - retried  # those of runs that will not be retried
+
+    # 1. The job fails again and again.
+    if final_failures >= FAILURES_BEFORE_YIELDING:
         return Problem(Reason.FAILING, f"The job has failed {count} attempts in a row{why}")
     if status.failures.keeps_being_interrupted:
         text = f"The job has been interrupted {status.failures.interruptions} times in a row, and may never finish."
         return Problem(Reason.FAILED, text)
+
+    # 2. The latest run is not over yet.
     if retried:
-        return Problem(Reason.RETRYING, f"The run is being retried, because attempt {retried} failed{why}")
+        last_attempt = retried  # attempts are numbered from 1, and all have failed so far
+        return Problem(Reason.RETRYING, f"The run is being retried, because attempt {last_attempt} failed{why}")
     if status.latest == ticks.RUNNING:
         return _crashes(status)
+
+    # 3. It has ended.
     if count and status.kind is JobKind.CONTINUOUS:
         return Problem(Reason.FAILED, f"The job has just failed{why}")
     if count or status.latest == ticks.FAILED:

@@ -32,6 +32,8 @@ c = jobs.c
 
 
 IS_RUNNING = c.state == JobState.RUNNING.sql
+_IS_UNFINISHED = c.state < JobState.DONE.sql
+"""The job is delayed, waiting or running."""
 _NEXT_QUEUE = Prepared(
     select(func.min(c.queue)).where(c.state == JobState.WAITING.sql, c.queue > bindparam("last", type_=Text))
 )
@@ -113,12 +115,14 @@ class JobAdmin:
     def renew(self, processes: Collection[int], queues: Collection[str]) -> None:
         """Renew the leases of the jobs that the worker processes with these pids are running."""
         held = c.state == JobState.RUNNING.sql, c.holder.in_(map(self._database.holder, processes))
+        # Find the jobs without locking anything, and then lock only those rows. One that is locked already is skipped.
         find = select(c.id).where(c.queue.in_(queues), c.until.is_not(None), *held)  # matches a partial index
         found = [job for (job,) in self._database.run(find)]
         if found:
             which = select(c.id).where(c.id.in_(found), *held).with_for_update(skip_locked=True)
             renewed = update(jobs).values(until=self._database.steady + c.lease)
-            self._database.run(Change(which, renewed, listed=True), safe=False)
+            renewal = Change(which, renewed, listed=True)  # `listed`, because the query has list parameters
+            self._database.run(renewal, safe=False)  # a renewal need not survive a power failure
 
     def retry(self, job: int) -> bool:
         """Make a dead or delayed job runnable immediately, and reset its failure count.
@@ -130,18 +134,20 @@ class JobAdmin:
     def _retry(self, *which: ColumnElement[bool]) -> int:
         other = jobs.alias("other")
         key = literal_column("other.open_key") if self._database.on_mysql else other.c.key  # the indexed column
-        key_is_taken = exists().where(other.c.queue == c.queue, key == c.key, other.c.state < JobState.DONE.sql)
+        other_is_unfinished = other.c.state < JobState.DONE.sql
+        key_is_taken = exists().where(other.c.queue == c.queue, key == c.key, other_is_unfinished)
         retryable = ((c.state == JobState.DEAD.sql) & ~key_is_taken) | (c.state == JobState.LATER.sql)
         changes = {"state": JobState.WAITING.sql, "until": null(), "failures": 0}
         return self._change(_batch_of_ids(*which, retryable), update(jobs).values(changes))
 
     def cancel(self, job: int) -> bool:
         """Dead-letter a job, or return False if it has already finished. A running job is not interrupted."""
-        return self._cancel(c.id == job, c.state < JobState.DONE.sql)
+        return self._cancel(c.id == job, _IS_UNFINISHED)
 
     def withdraw(self, job: int) -> bool:
         """Dead-letter a job, or return False if it is running or has finished."""
-        return self._cancel(c.id == job, c.state < JobState.RUNNING.sql)
+        is_delayed_or_waiting = c.state < JobState.RUNNING.sql
+        return self._cancel(c.id == job, is_delayed_or_waiting)
 
     def _cancel(self, *which: ColumnElement[bool]) -> bool:
         error = f"canceled by {_user()}"
@@ -205,9 +211,17 @@ def _in_queue(queue: str | None) -> ColumnElement[bool]:
 def _stats(queue: str, found: dict[JobState, tuple[int, float]], paused: bool) -> QueueStats:
     """`found` has the number of jobs and the age of the oldest, for each state that has jobs."""
     counts = {state: count for state, (count, _) in found.items()}
-    later, waiting, running, done, dead = (counts.get(state, 0) for state in JobState)
     _, oldest = found.get(JobState.WAITING, (0, None))
-    return QueueStats(queue, later, waiting, running, done, dead, oldest, paused)
+    return QueueStats(
+        queue,
+        later=counts.get(JobState.LATER, 0),
+        waiting=counts.get(JobState.WAITING, 0),
+        running=counts.get(JobState.RUNNING, 0),
+        done=counts.get(JobState.DONE, 0),
+        dead=counts.get(JobState.DEAD, 0),
+        oldest=oldest,
+        paused=paused,
+    )
 
 
 def _details(row: Any) -> JobDetails:

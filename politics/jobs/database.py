@@ -164,7 +164,7 @@ class Database:
         self._prepared_identity: object | None = None
         """The `identity` whose tables are known to exist, if any. It changes when an SQLite file is replaced."""
         self.worked = False
-        """Whether a write has ever succeeded through this object."""
+        """Whether `run` has ever completed a write on a connection of our own. Transactions do not set it."""
         self.crew = ""
         """Distinguishes the processes of one `politics work`. Host name and pid are not unique across containers."""
         self._notify_statement = Prepared(select(func.pg_notify("politics_jobs", bindparam("queue", type_=Text))))
@@ -259,7 +259,8 @@ class Database:
             check_file(user_connection, self._connections.path)
         else:
             other_servers = ["postgresql"] if self.on_mysql else ["mysql", "mariadb"]
-            check_server(user_connection, "sqlite", *other_servers)
+            wrong_dialects = ["sqlite", *other_servers]
+            check_server(user_connection, *wrong_dialects)
         if not self._is_prepared():
             if self.on_server:
                 with self._connected():  # creates the tables
@@ -319,6 +320,12 @@ class Database:
         return found
 
     def _run(self, statement: Any, values: Mapping[str, Any]) -> Any:
+        """Run a statement once, on a connection of our own.
+
+        - A `Prepared` statement goes straight to the driver, and commits by itself.
+        - A `Change` gets here only without `RETURNING`. It then takes several statements, so it needs a transaction.
+        - Any other statement goes through SQLAlchemy, in a transaction only on a server.
+        """
         with self._connected() as connection:
             if isinstance(statement, Prepared):
                 driver = connection.connection.driver_connection
@@ -331,14 +338,18 @@ class Database:
                 return _outcome(connection.execute(statement, values))
 
     def _retry(self, work: Callable[[], T]) -> T:
-        """Call `work`, retrying conflicts. If it is denied and a provider supplies the login, try once more with that.
+        """Call `work`, retrying conflicts.
 
-        Vault revokes a short-lived user's privileges, but leaves its pooled connections open.
+        If the database denies access and the URL has a credential provider, get a new login and try once more. This is
+        needed because Vault revokes a short-lived user's privileges, but leaves its pooled connections open.
         """
         try:
             return self._retry_conflicts(work)
         except StoreUnavailable as error:
-            was_denied = error.permanent and error.__cause__ is not None  # a provider's rejected login has no cause
+            # `_translate_errors` chains the driver's error as the cause. An error without one comes from the credential
+            # provider's side, so asking it again would not help.
+            is_from_driver = error.__cause__ is not None
+            was_denied = error.permanent and is_from_driver
             if not (was_denied and self._renew_login()):
                 raise
         return self._retry_conflicts(work)
@@ -383,12 +394,17 @@ class Database:
             connection.exec_driver_sql("COMMIT")
 
     def _transaction_on_server(self, connection: Connection, *, writes: bool) -> AbstractContextManager[None]:
-        """A server gets our settings with each transaction. On SQLite, one would only take the write lock."""
+        """Wrap the block in a transaction on a server, and do nothing on SQLite.
+
+        PostgreSQL gets our timeouts and search path at the start of each transaction. SQLite needs no settings, and
+        beginning a transaction there would take the write lock even for a read.
+        """
         if self.on_server:
             return self._transaction(connection, writes=writes)
         return contextlib.nullcontext()
 
     def _committing(self, connection: Connection, *, writes: bool) -> AbstractContextManager[None]:
+        """Guard the statement that commits a write, so that a MySQL replica does not accept it."""
         if writes and isinstance(self._connections, DatabaseServer):
             return self._connections.committing(connection)
         return contextlib.nullcontext()
