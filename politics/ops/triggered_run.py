@@ -8,6 +8,8 @@ Each poll starts in `_check_record`. `_check_slot` or `_check_tick` then finds o
     `_check_pending`    the trigger is stored, and the run has not started
     `_check_current`    the record shows the run
     `_check_history`    the run has ended
+
+The stage is not stored: each poll derives it again, from the record and from what earlier polls have seen.
 """
 
 import math
@@ -73,7 +75,10 @@ class TriggeredRun:
         self.progress = ""
         """What the last `poll` found, in words."""
         self.has_started = False
-        """Whether a `poll` has found that the run started."""
+        """Whether a `poll` has found that the trigger is no longer pending.
+
+        The run has then started, unless a backfill has replaced the trigger or another trigger has replaced a backfill.
+        """
         self._register = register
         self._group = group
         self._id = trigger_id
@@ -91,7 +96,10 @@ class TriggeredRun:
         self._earlier_success: int | None = None
         """The slot's `succeeded` during the run, if a poll has caught that. A success would change it."""
         self._recorded = TriggerResult(UNKNOWN, LOST_RESULT)
-        """The result according to the record, if a poll has caught it."""
+        """The result to report if the history lacks the run.
+
+        `_check_current` sets it to the outcome in the record, and `_check_other_tick` to `REPLACED_TRIGGER`.
+        """
         self._result: TriggerResult | None = None
         """The final result. Once it is set, `poll` no longer reads the store."""
 
@@ -146,7 +154,9 @@ class TriggeredRun:
     def _check_slot(self, record: Record, slot: slots.Slot, previous: int) -> TriggerResult | None:
         if slot.number <= previous:
             return self._check_pending(record) if TRIGGER in record.orders else self._unknown(LOST_TRIGGER)
-        if self._run is None:  # slots that passed without a leader leave a gap in the numbers
+        if self._run is None:
+            # Our run is the first one after `previous`, and may already be in the history. It need not be
+            # `previous + 1`, because slots that passed without a leader leave a gap in the numbers.
             finished = [run.iteration or 0 for run in self._history() if run.outcome != SKIPPED]
             self._run = min(number for number in [*finished, slot.number] if number > previous)
         if slot.number != self._run:
@@ -179,10 +189,11 @@ class TriggeredRun:
     def _is_our_tick(self, tick: ticks.Tick) -> bool:
         """Return whether our trigger has started this tick. The id does not prove it, because later ticks keep it."""
         has_our_trigger = tick.trigger == self._id and tick.backfill == self._backfill
-        looks_triggered = tick.at % 1000 != 0  # a triggered run is never on a whole second
+        looks_triggered = tick.at % 1000 != 0  # `at` is in milliseconds, and a triggered run is never on a whole second
         if not has_our_trigger or not looks_triggered:
             return False
         # The ticks of a short interval are not on whole seconds either, so the history must not show an earlier run.
+        # It lists a run under its `term_tick`, which differs from `at` only for a backfill.
         attempts = self._own_runs()
         return not attempts or attempts[0].iteration == tick.term_tick
 
@@ -202,7 +213,8 @@ class TriggeredRun:
 
         # 3. The trigger is still pending.
         if stored_id == self._id:
-            # `owner` is the length of the scheduler's name, with which the names of its jobs start.
+            # The writer announces itself under the first `owner` characters of the group's name. That is all of them
+            # for a `TokenWorker`, and none if it does not announce itself. In both cases no scheduler is known.
             scheduler = self._group[: tick.owner] if tick.owner < len(self._group) else ""
             return self._check_pending(record, scheduler)
 
@@ -263,7 +275,10 @@ class TriggeredRun:
         return attempt.outcome in (DONE, self._recorded.outcome) or attempt.error == CANCELED
 
     def _own_runs(self) -> list[RunRecord]:
-        """Return the attempts of this run that are in the history, newest first."""
+        """Return the attempts of this run that are in the history, newest first.
+
+        With a schedule, they are found by the trigger's id, so this works even before `_run` is known.
+        """
         history = self._history()
         runs = [run for run in history if run.outcome != SKIPPED]
         if isinstance(self._id, int):

@@ -276,8 +276,9 @@ def union(*sources: Iterable[Peer]) -> list[Peer]:
 def may_be_free(before: Peer | None, after: Peer | None) -> bool:
     """Return whether a changed announcement suggests that the group's lease is free.
 
-    A resigning leader announces after it has written the open record. It may already have announced that it no longer
-    leads, so an update that changes nothing counts too, as does every goodbye. A peer that leads holds the lease.
+    That is so if a peer says goodbye or stops leading. It is also so if a standby repeats its announcement unchanged:
+    a resigning leader may announce that it no longer leads before the store holds the open record, so it announces the
+    same again afterwards.
     """
     if before is None:
         return False

@@ -19,7 +19,11 @@ class RosterReader:
     def __init__(self, register: Register) -> None:
         self._register = register
         self._failed_at = uptime()
-        self._reader = BoardReader(BoardWriter(heartbeat()))
+        """When a read last failed, or else when this reader was created. A process's silence counts only from then.
+
+        An outage also keeps live processes from sending heartbeats, and there may have been one before we started.
+        """
+        self._reader = BoardReader(BoardWriter(heartbeat()))  # it requires a writer, but ours announces nothing
 
     def read(self) -> list[Peer]:
         """Return the live peers of all groups.
@@ -29,6 +33,8 @@ class RosterReader:
         """
         store = with_default_methods(self._register.shard(ROSTER))
         try:
+            # Read all announcements. Then check the heartbeats ("pulses") of the processes that the reader selects,
+            # so that it can mark the silent ones as dead.
             self._reader.read(store, everything=True)
             watched = self._reader.watched()
             pulse_versions = store.versions([pulse_key(process) for process in watched])
@@ -36,6 +42,7 @@ class RosterReader:
         except StoreUnavailable:
             self._failed_at = uptime()
             raise
+        # Each live process has one sheet, which maps the name of each of its announcements to its fields.
         notices = [item for sheet in self._reader.notices() for item in sheet.items()]
         peers = [parse(fields) for name, fields in notices if name.startswith(f"{ANNOUNCEMENT_KIND} ")]
         return [peer for peer in peers if peer]

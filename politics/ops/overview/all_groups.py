@@ -41,16 +41,21 @@ class AllGroups:
 
     Args:
         register: The store.
-        few: If more groups than this are known, unused leases are hidden.
+        few: If more groups than this are known, unused leases are hidden. `trim` hides them once their rows show that
+            they are unused, and `choose` shows them again once there are few enough groups.
     """
 
     def __init__(self, register: Register, few: float) -> None:
         self._register = register
         self._few = few
         self._listing = Listing(register, few)
-        self._seen_at: dict[str, float] = {}  # when each group last had a record
+        self._seen_at: dict[str, float] = {}
+        """When each group last had a record. During an outage, a known group is assumed to still have one."""
         self._unused: set[str] = set()
-        """The unused leases among the last poll's rows. If one then loses its record, it was removed on purpose."""
+        """The leases that were unused when they were last read. `_remember` sets it for the next poll.
+
+        If that poll finds one of them without a record, `politics forget` has removed it, so its row is left out.
+        """
 
     @property
     def hidden_count(self) -> int:
@@ -64,7 +69,8 @@ class AllGroups:
         try:
             can_list = self._listing.refresh(snapshot, discovered)
             if not can_list and not discovered:
-                self._register.remembers(0.0)  # no other request would notice an unreachable store
+                # There may be nothing to read, so ping the store to notice an outage. The result does not matter.
+                self._register.remembers(0.0)
         except StoreUnavailable as exc:
             store_error = str(exc)
         unlisted = {*discovered, *self._seen_at} - self._listing.visible - self._listing.hidden
@@ -98,12 +104,14 @@ class AllGroups:
 
     def _remember(self, rows: list[Row], now: float) -> None:
         """Remember groups that have a record: some stores cannot list them, and dead members announce nothing."""
+        # An outage says nothing about a group: an unused one stays unused, and a known one stays known.
         unreachable = {row.group for row in rows if row.store_error}
         unused_before_outage = self._unused & unreachable
         self._unused = {row.group for row in rows if not importance(row)} | unused_before_outage
         for row in rows:
-            was_never_read = row.store_error and row.group not in self._seen_at
-            if not row.is_unknown and not was_never_read:
+            is_found = not row.store_error and not row.is_unknown
+            was_found_before_outage = row.store_error and row.group in self._seen_at
+            if is_found or was_found_before_outage:
                 self._seen_at[row.group] = now
         self._seen_at = {group: seen for group, seen in self._seen_at.items() if now - seen < REMEMBER_GROUP_SECONDS}
 

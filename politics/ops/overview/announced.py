@@ -23,11 +23,11 @@ def from_announcements(row: Row) -> Row:
 
     It is normal that no member announces a lease, for shards and during a handover.
     """
-    uses_local_store = not (row.elsewhere or row.is_unknown or row.store_error)
-    if not row.members or row.lease.leader or uses_local_store:
+    local_store_knows_group = not (row.elsewhere or row.is_unknown or row.store_error)
+    if not row.members or row.lease.leader or local_store_knows_group:
         return row
     members = row.members
-    if not rivals_among(members):
+    if not rivals_among(members):  # rivals do lead at the same time, so the lower token is not a stale claim
         members = tuple(_without_stale_claim(member, row.members) for member in row.members)
     leaders = sorted((member for member in members if member.leads), key=lambda member: -(member.fence or 0))
     lease = LeaseStatus(row.group, row.now, LeaseState.OPEN)

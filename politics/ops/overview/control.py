@@ -20,6 +20,7 @@ from politics.ops.overview.add_ons import has_items, is_failure_record
 from politics.worker.agenda import CANCEL, PAUSED, RESUMED, TRIGGER
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.cron.ticks import RUNNING, read_note
+from politics.worker.slots import Slot
 from politics.worker.slots import read_note as read_slot
 from politics.worker.triggers import read_tick_trigger
 
@@ -66,21 +67,35 @@ def send_commands(
     return before
 
 
+def _slot_in(record: Record) -> Slot | None:
+    """Return the slot of a group that runs every `iteration_length`, or None. Its end time is meaningless."""
+    return read_slot(record.note, received=0.0, length=math.inf)
+
+
 def _check_recipient(group: str, record: Record, commands: Commands, *, scheduled: bool) -> None:
     """Raise `CommandRejected` if the record shows that the group would ignore the commands."""
-    if read_note(record.note) is not None:  # a group with a schedule accepts every command
+    # 1. A group with a schedule accepts every command.
+    if read_note(record.note) is not None:
         return
-    has_slots = bool(read_slot(record.note, 0.0, math.inf))
-    if not has_slots and record.state is State.HELD:
+
+    # 2. A group that runs every `iteration_length` accepts those that need no schedule.
+    if _slot_in(record):
+        if scheduled:
+            raise CommandRejected(
+                f"{group!r} has no schedule: its workers run every iteration_length, and have no ticks"
+            )
+        return
+
+    # 3. The record shows no runs, so this is a lock, or a group that has had no leader yet.
+    if record.state is State.HELD:
         raise CommandRejected(f"{group!r} is held by {record}, which is not a worker and would ignore the command")
-    if not has_slots and record.state is State.OPEN and any(commands.values()):
+    sets_a_command = any(commands.values())  # removing one is harmless
+    if record.state is State.OPEN and sets_a_command:
         raise CommandRejected(
             f"{group!r} is a lock, not a worker group, and ignores commands. To block its runs, hold it: "
             f"politics lock {shlex.quote(group)} -- sleep 1d"
         )
-    if has_slots and scheduled:
-        raise CommandRejected(f"{group!r} has no schedule: its workers run every iteration_length, and have no ticks")
-    if not has_slots and (scheduled or TRIGGER in commands):
+    if scheduled or TRIGGER in commands:
         if record.state is State.VACANT and not record.note:
             raise CommandRejected(
                 f"{group!r} has had no leader yet, because its store is new or lost the record. Try again in "
@@ -93,7 +108,11 @@ def _check_recipient(group: str, record: Record, commands: Commands, *, schedule
 
 
 def merge_commands(record: Record, commands: Commands, now_ms: int) -> Commands:
-    """Return the record's commands, updated with `commands` at the Unix time `now_ms`."""
+    """Return the record's commands, updated with `commands` at the Unix time `now_ms`.
+
+    In `commands`, a true `PAUSED` pauses the group and None resumes it. In the result, `PAUSED` is the Unix time in
+    seconds when the pause began. After a resume it is absent, or False if the record is vacant.
+    """
     combined = {**record.orders, **commands}
     merged = {name: value for name, value in combined.items() if value is not None}
     if PAUSED not in commands:
@@ -104,8 +123,10 @@ def merge_commands(record: Record, commands: Commands, now_ms: int) -> Commands:
     if commands[PAUSED]:  # store the Unix time of the pause, which older versions treat as true
         merged[PAUSED] = paused_since or round(now_ms / 1000)
         merged.pop(RESUMED, None)
-    elif paused_since and not read_slot(record.note, 0.0, math.inf):
-        merged[RESUMED] = now_ms  # no worker may have been running to skip the ticks of the pause
+    elif paused_since and not _slot_in(record):
+        # The group may have a schedule. From this time, a worker that starts later can tell which ticks fell into the
+        # pause and must be skipped.
+        merged[RESUMED] = now_ms
     return merged
 
 
@@ -133,7 +154,7 @@ def send_trigger(register: Register, group: str, tick: int | None = None) -> str
 
     def commands(record: Record) -> Commands:
         nonlocal sent
-        slot = read_slot(record.note, 0.0, math.inf)
+        slot = _slot_in(record)
         last_tick = read_note(record.note)
         sent = slot.number if slot else trigger_id
         if tick is None:
@@ -155,7 +176,7 @@ def unfinished_run(record: Record) -> int | None:
         if tick.work == RUNNING or tick.attempts.retry_ms:
             return tick.at
         return None
-    slot = read_slot(record.note, 0.0, math.inf)
+    slot = _slot_in(record)
     if slot and (not slot.done or slot.attempts.retry_ms):
         return slot.number
     return None

@@ -126,7 +126,9 @@ class GroupPoller:
 
     def may_be_skew(self, rows: list[Row]) -> bool:
         """Return whether a process that seems dead may only have a different clock, which later polls would show."""
-        if not self._named.names:  # a killed holder's lock is never renewed, and would delay every listing
+        if not self._named.names:
+            # The lock of a killed process looks silent until someone takes it again. Ignore such locks, or every
+            # listing of all groups would wait for further polls.
             rows = [row for row in rows if row.lease.kind is not JobKind.LOCK or row.problems]
         if any(row.lease.state is LeaseState.SILENT for row in rows):
             return True
@@ -189,7 +191,8 @@ class GroupPoller:
         """Return the groups' rows with their processes, and the names of the schedulers that use another store."""
         self._snapshot.fetch(groups)
         rows = [self._reader.read(self._snapshot, group, live.members.get(group, [])) for group in groups]
-        # The roster costs more requests, so it is read only if a job needs it.
+        # Start with the discovered schedulers. The roster adds the others, but costs more requests, so it is read only
+        # if one of the rows is a scheduler's job.
         schedulers = live.discovered_schedulers_here()
         if any(row.scheduler for row in rows):
             try:
@@ -198,7 +201,8 @@ class GroupPoller:
                 for index, row in enumerate(rows):
                     if row.scheduler:
                         rows[index] = self._reader.unreachable(row.group, str(exc), self.now)
-        rows = with_processes(rows, schedulers, sees_workers=self._discover is not no_discovery)
+        has_discovery = self._discover is not no_discovery
+        rows = with_processes(rows, schedulers, sees_workers=has_discovery)
         rows = [with_abandoned_job(row) for row in rows]
         elsewhere = live.schedulers.keys() - schedulers.keys()
         return rows, elsewhere

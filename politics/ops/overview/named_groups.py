@@ -28,8 +28,8 @@ class NamedGroups:
     Args:
         register: The store.
         names: The groups and schedulers.
-        strict: A named lock or feed needs a leader too, like any other named group. A name that is not a group is
-            also a prefix. Unless it is a scheduler's, finding the groups under it does take a scan of the store.
+        strict: Has two effects. First, a named lock or feed needs a leader, like any other named group. Second, a name
+            that is not a group is a prefix. Unless it is a scheduler's, finding its groups takes a scan of the store.
     """
 
     def __init__(self, register: Register, names: Sequence[str], *, strict: bool) -> None:
@@ -69,7 +69,8 @@ class NamedGroups:
         is_under_prefix = any(row.group in groups for groups in self._under.values())
         if is_under_prefix and not row.scheduler:
             return True
-        # It is a scheduler's job. If the scheduler is alive, an idle job may have been removed from it.
+        # It is a scheduler's job. An idle one may have been removed from the scheduler, so it is required only if the
+        # whole scheduler has stopped, or if no record says yet what kind of job it is.
         return row.stopped or row.lease.kind is JobKind.UNKNOWN
 
     def _groups_of(self, name: str) -> list[str]:
@@ -90,15 +91,21 @@ class NamedGroups:
     def _find_under(self, name: str, snapshot: PollCache, live: LiveProcesses) -> set[str]:
         """Return the groups to check for `name` as a prefix, and add to `coverage` if there may be more."""
         running = self._running_under(name, snapshot, live)
-        if jobs := self._jobs.get(name):
-            # No scan: the check of a scheduler must finish in time, however many locks the store holds.
+
+        # 1. A scheduler. Do not scan: its check must finish in time, however many locks the store holds.
+        jobs = self._jobs.get(name)
+        if jobs:
             self.coverage.append(f"Covered: the jobs of {name}, and live workers found under that name.")
             return running.difference(jobs)
+
+        # 2. A group, which stands only for itself.
         is_only_prefix = _has_no_record(snapshot, name) and not _is_group(name, snapshot, live)
         if not is_only_prefix:
             if running.difference(self.names):
                 self.coverage.append(f"Covered: the group {name} itself. Name the groups under {name} too.")
             return set()
+
+        # 3. A mere prefix. Scan the store, if it can list its groups.
         leases = self._register.names()
         if leases is None:
             self.coverage.append(f"Covered: live workers found under {name}. This store cannot list the others.")

@@ -81,12 +81,14 @@ class LiveProcesses:
 
 
 def with_processes_elsewhere(row: Row, discovered: Sequence[Peer]) -> Row:
-    """Correct the row of a stopped job if its scheduler's `discovered` processes only have the wrong store."""
+    """Correct a `stopped` row if its scheduler has `discovered` processes that use another store or cannot reach it."""
     uses_another_store = bool(distinct_stores(discovered))
     is_cut_off = bool(discovered) and all(obstacles_of(peer).store_down for peer in discovered)
     if not row.stopped or not (uses_another_store or is_cut_off):
         return row
-    if Reason.STOPPED not in row.reasons:  # it is no longer used here, so they belong to another deployment
+    if Reason.STOPPED not in row.reasons:
+        # The verdict ignores `stopped` for a job that is no longer used in this store. The discovered processes then
+        # belong to another deployment, so they are not shown.
         return replace(row, stopped=False)
     return replace(row, stopped=False, processes=tuple(discovered), elsewhere=uses_another_store)
 

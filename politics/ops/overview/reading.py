@@ -49,7 +49,7 @@ class RowReader:
         return Row(LeaseStatus(group, now), now, self.where, store_error=error)
 
     def keep(self, rows: Sequence[Row]) -> None:
-        """Forget all other leases, except during an outage, when the rows do not name their shards."""
+        """Forget the leases that are not in `rows`. Do nothing during an outage, when rows do not name their shards."""
         if not any(row.store_error for row in rows):
             self._write_times.keep({lease.name for row in rows for lease in (row.lease, *row.shards)})
 
@@ -66,6 +66,7 @@ class RowReader:
         if not self._asks_leaders or now - failed_at < COORDINATOR_RETRY_SECONDS:
             return read_row(look, group, self.where, now, timeout=0.0)
         row = read_row(look, group, self.where, now)
+        # A response includes the total, except for a feed that has not ended. That one shows items in progress.
         got_no_response = row.items and row.items.total is None and not row.items.hands
         if got_no_response:
             self._coordinator_failed_at[group] = now

@@ -1,4 +1,8 @@
-"""Tells a store that was just restarted or flushed from a different store. Members know the identity of neither."""
+"""Recognizes the members that use our store although they announce another identity for it.
+
+A store may get a new identity when it is restarted or flushed. Its members announce the old one until they next check,
+so for a while they look like the members of a different store.
+"""
 
 import math
 from collections.abc import Sequence
@@ -61,7 +65,10 @@ def with_current_identity(
 
 
 def _outdated_by_roster(differing: Sequence[Peer], register: Register, roster: RosterReader) -> list[Peer]:
-    """Return the peers that announce a former identity of this store: one that a peer in its roster announces.
+    """Return the peers that announce a former identity of this store.
+
+    A peer that is listed in this store's roster uses this store. So if it announces another identity, that is a former
+    one, and every other peer that announces the same identity uses this store too.
 
     An equal URL proves nothing, because `localhost` names another server on each host.
     """
@@ -74,7 +81,8 @@ def _outdated_by_age(
 ) -> list[Peer]:
     """Return the peers whose group is on a memcached that has just restarted, and that have its URL or are listed.
 
-    The roster alone proves nothing here: a peer with another list of servers may keep its group on another one.
+    Being listed is not enough here. It shows that a peer uses the server that holds the roster, but a peer with a
+    different list of servers may still keep its group on a different server than we do.
     """
     restarted = _on_restarted_server(differing, register, snapshot)
     addresses = ("", public_url(register))  # a peer that was found in the store announces no address

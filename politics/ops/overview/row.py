@@ -20,7 +20,7 @@ that it is still there after a weekend."""
 NO_LEADER = frozenset({Reason.STOPPED, Reason.LEADERLESS, Reason.NEWBORN})
 """The reasons which say that a lease needs a leader and has none."""
 
-# The results of `importance`.
+# The results of `importance`. `_UNUSED` means that a row may be hidden, and does not depend on `Row.unused`.
 _UNUSED = 0
 _IN_USE = 1
 _SUSPECT = 2
@@ -39,7 +39,7 @@ class Row:
         feed_error: why a feed has ended early.
         members: the group's discovered workers.
         scheduler: the `Scheduler` that the job belongs to, and `processes` are its discovered processes.
-        stopped: whether the job's processes announce themselves, and none is left.
+        stopped: whether all the job's processes have stopped. That is known only if they used to announce themselves.
         announced: whether the row was built from mDNS announcements alone.
         similar: a known name that resembles an unknown group's name.
         runs: the run history, newest first, if it was read.
@@ -113,7 +113,7 @@ class Row:
 
     @property
     def unused(self) -> bool:
-        """Whether the group was removed or abandoned."""
+        """Whether the group was removed or abandoned, and so has no problems. Hiding a row is up to `importance`."""
         recorded = [shard for shard in self.shards if shard.state is not LeaseState.MISSING]
         return all(is_unused(lease, self.now, self._evidence(lease)) for lease in recorded or [self.lease])
 
@@ -152,10 +152,12 @@ class Row:
             elsewhere=self.elsewhere,
             orphaned=self.orphaned,
         )
+        # What remains is `has_process`: whether a process that could run the job is alive.
         if self.members:
             no_member_has_a_store = not distinct_stores(self.members)
             if no_member_has_a_store and lease.is_held_between_runs:
-                # A free lease is then a problem. Older releases show in no other way that they cannot lead.
+                # These members are probably cut off from the store, which older releases do not announce. So they do
+                # not count as processes that could run the job, but they do show that the job is still wanted.
                 return replace(evidence, required=True)
             return replace(evidence, has_process=True)
         # A scheduler's processes may lack this job, so they count only if it is in use without them.

@@ -2,7 +2,8 @@
 
 An idle job holds no lease, so only announcements show whether a process is left to run it. A missing announcement
 proves nothing about a process with `announce=False`. Each record therefore says whether its writer announces itself
-(`Tick.owner`). A scheduler is reported as stopped only if its most recently written record has an owner.
+(`Tick.owner`). For a record that has such an owner, `lease.announces` is true. A scheduler is reported as stopped only
+if its most recently written record has an owner.
 
 A process that does not announce itself removes the owner from the records of all its jobs. So if a job's record has an
 owner, and each announced process says that it lacks the job, no process has it: the job is `orphaned`.
@@ -41,9 +42,10 @@ def with_processes(rows: Sequence[Row], processes: Mapping[str, Sequence[Peer]],
 
 
 def _with_scheduler(row: Row, names: set[str]) -> Row:
-    """If a record names no owner, it belongs to the scheduler that its name starts with."""
+    """Set `scheduler` in the row of a job whose record has no owner: the longest of `names` that is its prefix."""
     may_be_job = row.is_unknown or (row.has_record and row.lease.kind in (JobKind.SCHEDULE, JobKind.UNKNOWN))
-    if not may_be_job or row.lease.announces or row.members:
+    has_owner = row.lease.announces
+    if not may_be_job or has_owner or row.members:
         return row
     name = max((name for name in names if row.group.startswith(f"{name}/")), key=len, default="")
     return replace(row, scheduler=name)
@@ -65,6 +67,10 @@ def _with_orphaned(row: Row) -> Row:
 
 
 def _with_liveness(row: Row, processes: Sequence[Peer], stopped: set[str], *, sees_workers: bool) -> Row:
+    """Mark a row as `stopped` if no process is left to take its free lease. Otherwise add its scheduler's `processes`.
+
+    A scheduled `TokenWorker` has no scheduler. Its row is stopped if none of its workers was discovered.
+    """
     has_no_worker = sees_workers and row.lease.is_held_between_runs and not row.members
     has_no_process = has_no_worker or row.scheduler in stopped
     if has_no_process and row.lease.state is LeaseState.OPEN and not row.lease.retired:

@@ -38,6 +38,9 @@ one lease. These are JSON values."""
 class Leadership:
     """A period in which one process was the leader, over one term or several consecutive terms.
 
+    It is in one of three states: it lasts (`until` is None), its leader is silent but may still renew (`until` is
+    set), or it has ended for good (`over` is true as well).
+
     Attributes:
         leader: The process, as `host:pid`.
         fence: The fencing token of the latest term.
@@ -106,7 +109,8 @@ class GroupHistory:
             self._outage_started = now
         self._stale = bool(row.store_error)
         if self._stale:  # keep the last known state
-            self._row = replace(self._row, members=row.members) if self._polled_at else row
+            has_known_state = bool(self._polled_at)
+            self._row = replace(self._row, members=row.members) if has_known_state else row
             return
 
         # 1. Update the leaderships. This needs `_row` and `_polled_at` of the previous poll, so they change after it.
@@ -130,15 +134,17 @@ class GroupHistory:
             self._activity.set_leaderless(self._leaderless_since(now), now)
 
     def _follow_first_wait(self, row: Row, now: float) -> bool:
-        """Return whether the group is in the normal wait for its first leader, which is no outage.
+        """Update `_had_leader` and `_waiting_since`, and return whether the group awaits its first leader as usual.
 
-        The same wait after a restart of the store is one, because it interrupts a group that has had a leader.
+        That wait is not an outage. The same wait after a restart of the store is one, because it interrupts a group
+        that has had a leader.
         """
         leases = row.shards or [row.lease]
         self._had_leader |= any(lease.state not in (LeaseState.MISSING, LeaseState.VACANT) for lease in leases)
         vacancies = [lease.written for lease in leases if lease.state is LeaseState.VACANT]
         has_worker = bool(vacancies or row.members or row.processes)
-        if self._had_leader or not has_worker or Reason.LEADERLESS in row.reasons:
+        is_leader_overdue = Reason.LEADERLESS in row.reasons
+        if self._had_leader or not has_worker or is_leader_overdue:
             return False
         self._waiting_since = min(self._waiting_since, now, *vacancies)
         return now - self._waiting_since < max(lease.ttl for lease in leases) + FIRST_ELECTION_SECONDS
@@ -182,6 +188,7 @@ class GroupHistory:
             if last.end == SILENT:
                 self._record_failover(last, who, since)
         if last and _is_continued(last, who, since):
+            # Reopen it. `_follow_leader` then calls `refresh`, which replaces the old `until` and `end`.
             self.leaderships[-1] = replace(last, fence=lease.fence, renewed_at=since, over=False, terms=last.terms + 1)
         else:
             self.leaderships.append(Leadership(who, lease.fence, since, lease.ttl, since))

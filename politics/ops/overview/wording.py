@@ -62,7 +62,8 @@ def state_label(row: Row) -> str:
         return "no store"
     label = next((PROBLEM_LABELS[problem.reason] for problem in row.problems if problem.reason in PROBLEM_LABELS), "")
     is_not_found = row.is_unknown and not (row.members or row.processes)
-    if label == PROBLEM_LABELS[Reason.NEWBORN] and (is_not_found or row.lease.state is LeaseState.RESTORED):
+    says_no_leader = label == PROBLEM_LABELS[Reason.NEWBORN]  # several reasons have this label, and all of them count
+    if says_no_leader and (is_not_found or row.lease.state is LeaseState.RESTORED):
         return row.lease.state.value
     return label or _activity(row)
 
