@@ -18,6 +18,14 @@ The threads that a debugger shows:
 - `politics-run-log` handles the log records of an isolated run.
 - `election-renewer`, one per store, renews all leases independently of the jobs.
 - `politics-peers`, one per process, announces its workers. `beacon` receives announcements.
+
+Several checks tell whether something still runs. They differ mainly once a job has been abandoned:
+
+- `alive`: the life cycle's own thread has not ended. `hangs`: that thread is inside an abandoned job.
+- `_has_running_work`: the life cycle still has work to wait for. By default, that means that a lease is `held`.
+- The supervisor's `running`: a job or a hook has not returned, even if it has been abandoned.
+- The supervisor's `busy`: a job that `finish_on_stop` would wait for is in progress.
+- `is_unfinished`: the supervisor is `running`, or the life cycle is `alive` and has running work.
 """
 
 import atexit
@@ -128,11 +136,14 @@ class LifeCycle:
         self._refusing_servers = 0
         """How many of the store's servers refuse it now. `_on_refusal` counts them."""
         self.was_refused = False
-        """Whether it has been `refused` since the application last started it."""
+        """Whether it has been `refused` since the last start. `_on_refusal` sets it, and `prepare_start` clears it."""
         self.seen_as_stopped = False
-        """Whether its worker's `running` has returned False because it was `refused`. See `refusals.py`."""
+        """Whether `Daemon.running` has returned False because it was `refused`. `prepare_start` clears it.
+
+        `refusals.py` has the rules that depend on this and on `was_refused`.
+        """
         self.setup: WorkerSetup | None = None
-        """What its worker was started with, if that is a `Daemon`."""
+        """What its worker was started with, if that is a `Daemon`. The next start compares it to detect changes."""
         self._suspended_when_refused = list[tuple[Callable[[], object], Callable[[], object]]]()
         """The `suspend` and `resume` functions of each activity: see `_suspend_when_refused`."""
         self.loop: EventLoop | None = None
@@ -241,6 +252,7 @@ class LifeCycle:
                 self._add_thread(interrupt_after_grace, f"politics-{self.group}-grace")
                 log.info("%s: waiting up to %s for the job to finish", self.group, format_duration(grace))
                 return grace + min(grace, MAX_UNWIND_SECONDS)
+        # No job is to be left to finish, or the thread that would time it could not start.
         self.ask_to_stop(reason)
         return grace
 
@@ -250,9 +262,10 @@ class LifeCycle:
         self._wake.set()
 
     def give_up(self) -> bool:
-        """End a shutdown by killing or abandoning the jobs that are still running. Return False if none runs on."""
+        """End a shutdown by killing or abandoning the remaining jobs. Return whether any was still left to abandon."""
         has_killed_jobs = self._supervisor.kill_isolated()
-        if has_killed_jobs and not self._has_running_work() and not self.is_inside():
+        is_about_to_end = has_killed_jobs and not self._has_running_work()
+        if is_about_to_end and not self.is_inside():
             join_thread(self.thread, MAX_UNWIND_SECONDS)  # it still has to write the history
         return self._supervisor.abandon_all()
 
@@ -285,7 +298,7 @@ class LifeCycle:
     def _on_refusal(self, begins: bool) -> None:
         """Count a server that begins or ceases to refuse this life cycle."""
         refused_before = self.refused
-        self.was_refused = True
+        self.was_refused = True  # a refusal that ends has also lasted until now
         if begins:
             self._refusing_servers += 1
         else:
@@ -337,8 +350,12 @@ class LifeCycle:
         log.info("%s: stopped", self.group)
 
     def _finish(self) -> None:
+        """Call the finish callbacks that have not been called yet.
+
+        This may run twice: when a job is abandoned, so that `process` can exit, and again if that job returns.
+        """
         callbacks = self._finish_callbacks
-        self._finish_callbacks = []  # a life cycle with an abandoned job finishes twice
+        self._finish_callbacks = []
         for callback in callbacks:
             callback()
 

@@ -242,7 +242,9 @@ class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
             if poll_due:
                 has_responded = store.poll_versions()
                 store.next_poll_at = now + self._poll_interval
-            if poll_due or not store.outage.failures:  # during an outage, only the backoff sets the pace
+            # Between polls, a wake-up may also lead to requests. During an outage they wait for the next poll, which
+            # the backoff schedules.
+            if poll_due or not store.outage.failures:
                 self._poll_leases(store)
             if has_responded:  # only after any writes, because a store with a full disk can still be read
                 store.outage.record_success()
@@ -266,7 +268,8 @@ class MultiLeaseLifeCycle(LifeCycle, Generic[W]):
         watch.changed = False
         if lease:
             outage = self._store_of[watch.name].outage
-            if outage.refused:  # end that now, or the job could find its worker not `running`
+            # The store has accepted us. Record that before the job starts, or it could find its worker not `running`.
+            if outage.refused:
                 outage.record_success()
             self._log_takeover(watch)
         return lease

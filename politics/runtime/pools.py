@@ -14,12 +14,12 @@ _MANAGER_NAME = "Manager-"
 
 
 def pool_pids() -> set[int]:
-    """Return all of these processes."""
+    """Return every child that `multiprocessing` or one of its forks has started, whether or not it is in a pool."""
     return {child.pid for child in _children()}
 
 
 def worker_pids() -> set[int]:
-    """Return the workers of pools and executors. If this Python hides the latter, every process counts as one."""
+    """Return the workers of pools and executors, or all `pool_pids` if this Python's executors cannot be listed."""
     pids = {child.pid for child in _children() if any(part in child.name for part in _WORKER_NAMES)}
     executors = sys.modules.get("concurrent.futures.process")
     if executors is None:

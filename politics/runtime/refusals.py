@@ -7,10 +7,11 @@ the application may take it for stopped and set it up again, and cannot know whe
    call `daemon.is_running` or ask the life cycle instead.
 2. A worker that is still refused counts as stopped. Starting or changing it ends its retries.
 3. A new worker ends the retries of one that was seen refused and still is, if both have the same kind and group.
-   Schedulers must also share a job name. Otherwise a watchdog's old workers would pile up, and later run jobs that
-   nobody can stop. Class and store are not compared, because a watchdog may define a new class or use a new login.
-4. A worker that was seen refused and has recovered may be changed, with effect from the next start. `start` restarts it
-   only if its job or settings have changed, and `process` always does. It is never stopped without being started.
+   Schedulers must also share a job name. This is for an application that creates a new worker whenever `running` is
+   false: its old workers would pile up, and later run jobs that nobody can stop. Class and store are not compared,
+   because the application may define a new class or use a new login each time.
+4. A worker that was seen refused and has recovered may be changed, with effect from the next start. Until then it keeps
+   running. `start` restarts it only if its job or settings have changed, and `process` always does.
 5. Any other recovered worker is simply running, except that the next `start` does nothing instead of raising.
 """
 
@@ -66,11 +67,16 @@ def needs_restart(previous: LifeCycle, setup: WorkerSetup, *, unattended: bool) 
     """Return whether a start must replace a life cycle that has recovered (rule 4). Call `end_retries` first."""
     if not may_be_changed(previous) or previous.is_inside():  # a job cannot wait for its own end
         return False
-    return not unattended or setup != previous.setup
+    if not unattended:  # `process` has to wait for a life cycle of its own
+        return True
+    return setup != previous.setup
 
 
 def prepare_start(previous: LifeCycle | None, subject: object, *, unattended: bool) -> LifeCycle | None:
-    """Make sure that a start leaves a worker with only one life cycle. Return the `previous` one if it is to carry on.
+    """Make sure that a start leaves a worker with only one life cycle.
+
+    Returns:
+        None if the caller is to start a new life cycle, or `previous` if it has recovered and is to carry on.
 
     Raises:
         RuntimeError: the worker, which the message calls `subject`, is already running.
@@ -79,6 +85,7 @@ def prepare_start(previous: LifeCycle | None, subject: object, *, unattended: bo
     if previous is None or not previous.alive:
         return None
     if previous.was_refused and unattended and not previous.stopping:
+        # This `start` does nothing (rules 4 and 5). From now on the worker is simply running, so another one raises.
         previous.was_refused = False
         previous.seen_as_stopped = False
         return previous

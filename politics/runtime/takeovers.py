@@ -26,6 +26,7 @@ class TakeoverLog:
 
         def observe(view: View) -> Note | None:
             record = view.record
+            # If our own takeover was written after its request timed out, keep the leader that it has replaced.
             if not is_own_takeover(view, me):
                 is_held_by_other = record is not None and record.state is State.HELD and record.holder != me
                 self.silent_leader = record if is_held_by_other else None

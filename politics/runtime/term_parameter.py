@@ -71,7 +71,10 @@ def lacks_instance(job: Callable[..., object]) -> bool:
 
 
 def report_term_parameter(group: str, job: Callable[..., object], *arguments: str) -> None:
-    """Log one line if the last argument, the term, meets a parameter that may not be meant for it."""
+    """Log one line if the term would be passed to a parameter that may not be meant for it.
+
+    `arguments` are placeholders, one for each positional argument that the job will get. The last is the term.
+    """
     try:
         check_call(job, *arguments)
     except TypeError:  # the job takes no term
@@ -125,7 +128,11 @@ def _positional_parameters(function: Callable[..., object]) -> list[Parameter]:
 
 
 def _endangered_default(job: Callable[..., object], position: int) -> str | None:
-    """Return the name of the plain default that the term replaces if decorators supply the required parameters."""
+    """Return the name of the plain default that the term replaces if decorators supply the required parameters.
+
+    Only the first parameter with a default is at risk. Return None if its default is not plain data, or if it or an
+    earlier parameter seems to be meant for the term.
+    """
     term_names = _term_parameters(job)
     for parameter in _parameters_behind_decorator(job, position):
         if parameter.name in term_names:

@@ -22,7 +22,8 @@ def must_wait(tick: Tick, running: Collection[Tick], waiting: Iterable[Tick] = (
         running: the ticks of other jobs that run in this process.
         waiting: the due ticks that no process is running. Only read if `tick` is a suspect.
     """
-    # A job that crashes only now and then never becomes a suspect, so nothing at all starts during a last attempt.
+    # Nothing starts while another job has its last attempt, which one more crash would end. That includes jobs that are
+    # not suspects, because a job that crashes only now and then never becomes one.
     if any(other.attempts.crashes == MAX_CRASHES - 1 for other in running):
         return True
     if not _is_suspect(tick):
@@ -40,9 +41,10 @@ def _is_suspect(tick: Tick) -> bool:
 
 
 def _recent_crashes(tick: Tick) -> int:
-    """Return the job's consecutive crashes, in this tick and in the failed ones before it."""
+    """Return this tick's crashes, plus one for each consecutive failed tick before it if the last of those crashed."""
     failures = tick.failures
-    # The record omits the error and its cause while it lists skipped ticks, as it does after the fifth crash.
+    # The cause may be missing. A tick that reaches `MAX_CRASHES` is listed as skipped, and a record with such a list
+    # has no room for the error and its cause. If this tick has crashed too, assume that the earlier ones did.
     is_still_crashing = not failures.error and tick.attempts.crashes > 0
     if failures.cause is Cause.CRASH or is_still_crashing:
         return tick.attempts.crashes + failures.count
