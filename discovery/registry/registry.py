@@ -128,16 +128,20 @@ class Registry(ServiceConsumer):
         interfaces = configured_interfaces(interfaces)
 
         self.refused = 0
+        # The life cycle: `_started` is true from `start` until `_stop`. `_closed` is set as soon as closing begins.
+        # Running calls may then still finish and look up services, until `_stop` closes the view.
         self._started = False
+        self._closed = threading.Event()
         self._interfaces = interfaces
         self._refusal_log = LogThrottle(log, SystemClock())
-        self._closed = threading.Event()  # set when closing begins; the view stays open until any drain is over
         self._lock = threading.Lock()  # guards changes to `_started`
         self._starting = threading.Lock()  # held while the transport starts, which can be slow
         self._signals: SignalQueue | None = None  # the queue on which `serve_forever` waits
 
         self._protection = protection = Protection(shared_key, secret, access, tls)
         call_timeout = None if timeout is None else validate_timeout(timeout)
+        # The server and the finder need the client, and the client needs them. The lambdas break that cycle: they run
+        # only after `_server` has been set below, and `_finder` by `ServiceConsumer.__init__`.
         self._client = protection.client(
             timeout=call_timeout,
             connect_timeout=CONNECT_TIMEOUT_SECONDS,
@@ -149,7 +153,7 @@ class Registry(ServiceConsumer):
         )
         view = ServiceView()
         self._transport = transport = self._make_transport(store, ring, heartbeat, view)
-        self._server.toward = transport.hosts
+        self._server.toward = transport.hosts  # advertise the local address that routes to the store or ring
 
         probe_timeout = max(1.0, heartbeat)
         finder = Finder(view, transport, self._client, probe_timeout, interfaces, self.start)
@@ -326,9 +330,10 @@ class Registry(ServiceConsumer):
             with SignalQueue(signal.SIGTERM, signal.SIGINT) as signals:
                 self._signals = signals
                 self.start()
-                if not self._closed.is_set():
+                if not self._closed.is_set():  # a `close` that ran before `_signals` was set would not wake us
                     signals.get()
-                if not self._closed.is_set():
+                was_woken_by_signal = not self._closed.is_set()
+                if was_woken_by_signal:
                     self._drain(grace, is_interrupted=lambda: has_signal(signals))
         finally:
             self.close()
@@ -351,6 +356,7 @@ class Registry(ServiceConsumer):
         seconds = to_seconds(grace, "grace", infinite=True, error=BadTime)
         try:
             if self._started:
+                # Another `close` ends the wait when it reaches `_stop`, which closes the view.
                 self._drain(seconds, is_interrupted=lambda: self._view.closed)
         finally:
             self._stop()
@@ -362,6 +368,7 @@ class Registry(ServiceConsumer):
         drain_calls(self._server, grace, is_interrupted)
 
     def _stop(self) -> None:
+        """Close every part without waiting for running calls. This is the last step of every `close`."""
         self._closed.set()
         if self._signals is not None:
             self._signals.put(0)  # wakes `serve_forever`
@@ -430,8 +437,8 @@ class Registry(ServiceConsumer):
                 self._closed.set()
                 log.warning("this forked process has no registry: %s", exc)  # e.g. the certificate is unreadable
                 return
-            # Proxies from before the fork refer to the inherited finder. So keep that object, but give it all the
-            # attributes of the one that `__init__` has just built.
+            # `__init__` has built a new finder, but proxies from before the fork still refer to the inherited one.
+            # Copy the new finder's state into the inherited object, so that old and new proxies share one finder.
             vars(inherited_finder).update(vars(self._finder))
             self._finder = inherited_finder
 

@@ -97,7 +97,7 @@ class _Writer:
         self._wanted: dict[str, Properties] = {}  # what the ring should hold, by name
         self._written: dict[str, tuple[Properties, RemoteEntry]] = {}  # what we wrote; writer thread only
         self._ring: RemoteSpace | None = None  # the listener's thread sets this through `use_ring`
-        self._renewed: RemoteSpace | None = None  # the ring of the last renewal
+        self._renewed: RemoteSpace | None = None  # the value of `_ring` at the last renewal
         self._due = 0.0  # when the next renewal is due
         self._lock = threading.Lock()
         self._wake = threading.Event()
@@ -146,7 +146,8 @@ class _Writer:
         for name in self._written.keys() - wanted.keys():
             _, entry = self._written.pop(name)
             self._try_delete(name, entry)
-        renew = ring is not self._renewed or uptime() >= self._due
+        has_reconnected = ring is not self._renewed
+        renew = has_reconnected or uptime() >= self._due
         for name, properties in wanted.items():
             self._write_offer(ring, name, properties, renew=renew)
         if renew:
@@ -157,15 +158,14 @@ class _Writer:
         """Write an offer, unless the ring has its current state. With `renew`, first renew its existing tuple."""
         ttl = EXPIRY_HEARTBEATS * self._heartbeat
         old_properties, old_entry = self._written.get(name, (None, None))
+        is_in_ring = old_entry is not None
         if old_entry is not None and renew:
-            is_in_ring = old_entry.renew(ttl)
-            if not is_in_ring:
-                old_entry = None  # write the offer as if it were new
-        if old_entry is not None and old_properties == properties:
+            is_in_ring = old_entry.renew(ttl)  # False if the tuple has expired, or the ring has restarted
+        if is_in_ring and old_properties == properties:
             return
         new_entry = ring.write((ANNOUNCEMENT_KIND, name, dict(properties)), ttl)
         self._written[name] = properties, new_entry
-        if old_entry is not None:
+        if old_entry is not None and is_in_ring:
             old_entry.cancel()  # after the write, so that the ring is never without the offer
 
     def _try_delete(self, name: str, entry: RemoteEntry) -> bool:
@@ -202,7 +202,9 @@ class _Listener:
         self.where = where
         self._ended = ended
         self._heartbeat = heartbeat
-        self.lost = False  # whether an outage has been logged and is ongoing
+        # True from the first failure until a new connection has lasted a heartbeat. A connection that keeps breaking
+        # is therefore logged as one outage.
+        self.lost = False
         self._finger = finger
         self._on_announcement = on_announcement
         self._on_ring = on_ring
@@ -215,7 +217,7 @@ class _Listener:
 
     @property
     def is_down(self) -> bool:
-        """Whether the ring was lost and has not been reached since."""
+        """Whether the ring is unreachable now. `lost` alone is still true for a heartbeat after a reconnect."""
         return self.lost and self._followed is None
 
     def start(self) -> None:
@@ -248,10 +250,10 @@ class _Listener:
             retry_forever(self._ended, longest=self._heartbeat, failed=self._on_failure)(self._step)
 
     def _step(self) -> None:
-        """Connect and follow the ring for one heartbeat or, if already connected, until the connection is lost.
+        """Follow the ring, after connecting if necessary. Raise if the connection fails.
 
-        Each return starts a new `retry_forever`, and so resets the backoff. A new connection therefore returns only
-        once it has lasted a heartbeat. If it is lost earlier, the backoff keeps growing.
+        A connection takes two steps. The first connects, and returns once the connection has lasted a heartbeat. That
+        return resets the backoff, because `_run` then starts a new `retry_forever`. The second has no time limit.
         """
         if self._ended.is_set():
             return
@@ -261,15 +263,15 @@ class _Listener:
             until = uptime() + self._heartbeat
         assert self._followed is not None
         ring, events = self._followed
-        is_connected = False
+        has_lasted = False
         try:
-            is_connected = self._follow(ring, events, until)
+            has_lasted = self._follow(ring, events, until)
         finally:
-            if not is_connected:  # after an error, or on shutdown
+            if not has_lasted:  # after an error, or on shutdown
                 self._on_ring(None)
                 self._followed = None
                 events.drop()
-        if is_connected and self.lost:
+        if has_lasted and self.lost:
             log.info("reconnected to %s", self.where)
             self.lost = False
 

@@ -36,13 +36,18 @@ def reject_unexpanded(text: str, setting: str) -> None:
     """Raise `BadURL` if `text` contains a variable such as `$HOST` or `${HOST}`."""
     found = OBVIOUS_VARIABLE.search(text)
     if found:
-        raise BadURL(f"{setting} contains the unexpanded variable {found[0]}. Expand it, e.g. with os.environ")
+        raise _unexpanded_error(found[0], setting)
+
+
+def _unexpanded_error(variable: str, setting: str) -> BadURL:
+    return BadURL(f"{setting} contains the unexpanded variable {variable}. Expand it, e.g. with os.environ")
 
 
 def check_endpoint(url: str, service: str) -> None:
     """Validate the `url=` of a registration. Credentials are neither checked nor quoted.
 
-    A path may contain a literal `$NAME`, such as MQTT's `$SYS`. That is only logged, unless the variable is set here.
+    A path may contain a literal `$NAME`, such as MQTT's `$SYS`. So a variable in the path is only logged, unless it is
+    set in this process, or it is in upper case and has delimiters, like `${NAME}` or `%NAME%`.
 
     Raises:
         BadURL: the URL, its host or its port is empty, or it contains an unexpanded variable.
@@ -62,7 +67,7 @@ def check_endpoint(url: str, service: str) -> None:
         name = variable.strip("$%{}()")
         is_delimited = variable != f"${name}"  # such as `${NAME}` or `%NAME%`
         if name in os.environ or (name.isupper() and is_delimited):
-            reject_unexpanded(variable, setting)
+            raise _unexpanded_error(variable, setting)
         log.warning("%s contains %s, which looks like an unexpanded variable", setting, variable)
 
 
@@ -84,7 +89,8 @@ def signing_secret(secret: str | bytes | None) -> bytes:
             log.warning("$POLITICS_SECRET is set but empty, so announcements are neither signed nor verified")
         elif secret and OBVIOUS_VARIABLE.fullmatch(secret):
             log.warning("$POLITICS_SECRET looks like an unexpanded variable, and is used literally")
-    if isinstance(secret, str) and secret == os.environ.get("POLITICS_SECRET"):  # the commands pass it as an argument
+    # This is outside the block above, because the CLI reads the variable itself and passes its value as `secret`.
+    if isinstance(secret, str) and secret == os.environ.get("POLITICS_SECRET"):
         warn_about_literal_secret("POLITICS_SECRET", secret)
     if isinstance(secret, str):
         return secret.encode(errors="surrogateescape")

@@ -30,7 +30,13 @@ class StoreTransport:
             ANNOUNCEMENT_KIND, register, lambda: self._offers, on_announcement, closes=isinstance(store, str)
         )
         self._period = checked_period(heartbeat)
-        self._board: Board | None = None
+        self._board: Board | None = None  # None until `start`
+
+    @property
+    def _started(self) -> Board:
+        """The board, for the methods that are only called after `start`."""
+        assert self._board, "a registry starts its transport first"
+        return self._board
 
     @property
     def where(self) -> str:
@@ -52,9 +58,11 @@ class StoreTransport:
 
     def publish(self, name: str, properties: Properties) -> None:
         pack(properties)  # apply the mDNS size limit, so that transports stay interchangeable
-        offers = {**self._offers, name: dict(properties)}
-        if not is_reachable_by_peers(properties, self.hosts):
-            del offers[name]
+        offers = dict(self._offers)
+        if is_reachable_by_peers(properties, self.hosts):
+            offers[name] = dict(properties)
+        else:
+            offers.pop(name, None)
         self._started.check(self._participant, offers)  # fail in the caller, not on the board's thread
         self._offers = offers
         self._started.change()
@@ -68,8 +76,3 @@ class StoreTransport:
 
     def close(self) -> None:
         self._started.leave(self._participant, STORE_TIMEOUT_SECONDS)
-
-    @property
-    def _started(self) -> Board:
-        assert self._board, "a registry starts its transport first"
-        return self._board

@@ -40,5 +40,7 @@ def keep_up(
             cleanup.callback(monitor.stop)
             monitor.subscribe(set_health)
         if term:
-            cleanup.callback(when_lost(term, partial(publisher.withdraw, offer)))
+            stop_watching_term = when_lost(term, partial(publisher.withdraw, offer))
+            cleanup.callback(stop_watching_term)
+        # Nothing failed, so postpone the cleanup from the end of this block until the offer is removed.
         publisher.when_removed(offer, cleanup.pop_all().close)

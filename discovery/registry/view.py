@@ -123,7 +123,8 @@ class ServiceView:
         self._verified: set[str] = set()  # offers whose latest state is known to come from the owner
         self._rejections: dict[str, tuple[_Key, str]] = {}  # announcement -> (the service it claims, the reason)
         self._unreachable = deque[tuple[Offer, float]](maxlen=MAX_UNREACHABLE_OFFERS)  # (offer, when)
-        self._counts: Counter[tuple[str, int] | str | None] = Counter()  # offers per server and per app
+        # Each offer is counted twice: under its app, and under its server's `(host, port)`, or None if it has none.
+        self._counts: Counter[tuple[str, int] | str | None] = Counter()
         self._watches: list[OfferWatch[Any]] = []  # replaced, never mutated, so a queued change keeps its recipients
         self._undelivered: deque[tuple[list[OfferWatch[Any]], Offer | None, Offer | None]] = deque()  # (to, old, new)
         self._delivering = False  # whether a thread is delivering them
@@ -139,8 +140,8 @@ class ServiceView:
         announcement. If the highest revision won, a forgery could last forever, kept alive by the owner's heartbeats.
         Limiting revision jumps would not help, since a small jump is enough.
 
-        `verified` means that the owner signed this state or returned it from a call. An older revision, which may be
-        delayed or replayed, never overrides such a state.
+        `verified` means that the owner signed this state or returned it from a call. If either this state or the known
+        one is verified, the revisions do count: an older one is ignored, because it may be delayed or replayed.
         """
         self._store(offer, verified)
 
@@ -407,7 +408,8 @@ class ServiceView:
         """Deliver queued changes to the watches.
 
         No lock is held, because a template can run user code that calls the registry. Only one thread delivers at a
-        time, which keeps the changes in order.
+        time, which keeps the changes in order: the call that sets `_delivering` empties the queue, and any other call
+        returns immediately.
         """
         is_deliverer = False  # whether it was this call that set `_delivering`
         while True:
