@@ -169,6 +169,11 @@ class Codec:
 
 
 def _pack(value: Any, refer: Refer, depth: int) -> Any:
+    """Convert a value to JSON types. `depth` is the number of containers around it.
+
+    A record's fields and its state each count as a dict inside the record, as they do for a receiver that decodes it
+    as an `Unknown`.
+    """
     value_type = type(value)
     if value_type in _JSON_SCALARS:
         return value
@@ -188,8 +193,9 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
     if name_and_fields:
         return {"o": _pack([*name_and_fields], refer, depth)}
     if value_type is Unknown:
-        state = {name: _pack(item, refer, depth + 2) for name, item in value._state.items()}
-        return _pack_record(value.class_name, _pack(value.fields, refer, depth + 1), state)
+        dict_depth = depth + 1  # the `[name, fields]` list counts as a level, as for a library type above
+        state = {name: _pack(item, refer, dict_depth + 1) for name, item in value._state.items()}
+        return _pack_record(value.class_name, _pack(value.fields, refer, dict_depth), state)
     if value_type in _PACK:
         tag, pack = _PACK[value_type]
         return {tag: _pack(pack(value), refer, depth)}
@@ -197,6 +203,7 @@ def _pack(value: Any, refer: Refer, depth: int) -> Any:
 
 
 def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
+    """Pack a value whose type has no tag of its own. `depth` already includes the value itself."""
     to_plain_data = ROWS.get((type(value).__module__, type(value).__qualname__))
     if to_plain_data:
         return _pack(to_plain_data(value), refer, depth)
@@ -215,7 +222,7 @@ def _pack_object(value: Any, refer: Refer, depth: int) -> Any:
         if not isinstance(value, enum.Enum):
             state = state_of(
                 value,
-                pack=lambda item: _pack(item, refer, depth + 1),
+                pack=lambda item: _pack(item, refer, depth + 1),  # each item is inside the state's dict
                 is_registered=lambda cls: class_name(cls) in registered_classes,
             )
         return _pack_record(class_name(type(value)), fields, state)
@@ -234,14 +241,18 @@ def _pack_record(name: str, fields: dict[str, list[Any]], state: dict[str, Any])
     """
     items = fields["d"]
     if state:
-        state_key = items[0] if items else _STATE
+        state_key = items[0] if items else _STATE  # a record without fields has no key to duplicate
         packed_state = {"d": [part for pair in state.items() for part in pair]}
         items = [state_key, packed_state, *items]
     return {"o": [name, {"d": items}]}
 
 
 def _unpack_dict(body: list[Any]) -> dict[Any, Any]:
-    """Decode `[key, value, key, value, ...]`. A repeated first key marks a record's state: see `_pack_record`."""
+    """Decode `[key, value, key, value, ...]`.
+
+    JSON is decoded from the inside out, so a record's fields pass through here before `_unpack_object` sees them. Only
+    `_pack_record` repeats a key: `["x", state, "x", 1]` becomes `{_STATE: state, "x": 1}`.
+    """
     if not body:
         return {}
     starts_with_state = len(body) > 2 and type(body[0]) is str and type(body[1]) is dict and body[0] == body[2]
@@ -295,14 +306,15 @@ def _unpack_object(body: list[Any], drops_unknown_fields: bool = False) -> Any:
     if cls is None:
         value = reconstruct(name, fields)
         return Unknown(name, fields, _state=state) if value is None else value
+    unknown: list[str] = []
     try:  # normally the sender's fields fit our class
         instance = rebuild(cls, fields, state)
     except TypeError:  # comparing the fields only now costs nothing while both sides have the same class
         unknown = unknown_fields(cls, fields, state)
         if not unknown:
             raise
-    else:
-        if drops_unknown_fields and has_validators(cls):
+    if not unknown:
+        if drops_unknown_fields and has_validators(cls):  # pydantic may have ignored fields instead of raising
             _warn_of_dropped_fields(cls, ignored_fields(instance, fields))
         return instance
 

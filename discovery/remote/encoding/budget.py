@@ -40,6 +40,8 @@ _SMALL_INT = 2**53
 """Ints below this have at most 16 digits and compare as fast as floats."""
 _DIGITS_PER_SIZE_UNIT = 16
 """A longer number weighs as much as several scalars."""
+_SQUARED_SIZE_PER_COST_UNIT = 10
+"""Comparing an int with a `Decimal` converts it, in quadratic time. This scales that time to scalar comparisons."""
 _STRINGS = re.compile(rb'"(?:[^"\\]++|\\.)*+"?')
 """Matches a JSON string, even an unterminated one, without backtracking."""
 
@@ -52,6 +54,8 @@ def count_containers(data: bytes | bytearray) -> int:
 def too_deep(value: Any) -> bool:
     """Return whether a value is nested more than `MAX_DEPTH` deep."""
     level = [value]
+    # Each pass descends one level. The deepest container may be at level `MAX_DEPTH` and its scalars one level below,
+    # so the level after that must be empty.
     for _ in range(MAX_DEPTH + 2):
         contents = [
             item if type(item) in _LISTS else children(item)  # the same as `children(item)`, but faster
@@ -73,33 +77,41 @@ def check_collisions(members: list[Any]) -> list[Any]:
     if len(members) > 1:
         hashes = [hash(member) for member in members]
         if len(set(hashes)) < len(hashes):
-            size, comparisons, levels = _collision_cost(members, hashes)
-            if comparisons > MAX_COLLISIONS * size or levels > MAX_COLLISION_LEVELS:
+            size, cost, levels = _collision_cost(members, hashes)
+            if cost > MAX_COLLISIONS * size or levels > MAX_COLLISION_LEVELS:
                 raise BadMessage("Too many set members or dictionary keys share a hash")
     return members
 
 
 def _collision_cost(members: Collection[Any], hashes: list[int]) -> tuple[int, int, int]:
-    """Return the total size, comparison cost and nesting levels of the members whose hashes collide."""
+    """Return `(size, cost, levels)`, as defined by `_cost`, for all the members whose hashes collide.
+
+    Building a set compares each of them with every member that has the same hash, which multiplies its cost.
+    """
     count = Counter(hashes)
-    size = comparisons = levels = 0
+    size = cost = levels = 0
     for member, member_hash in zip(members, hashes, strict=True):
         if count[member_hash] > 1:
             child_size, child_cost, child_levels = _cost(member)
             size += child_size
-            comparisons += count[member_hash] * child_cost
+            cost += count[member_hash] * child_cost
             levels = max(levels, child_levels + 1)
-    return size, comparisons, levels
+    return size, cost, levels
 
 
 def _cost(value: Any) -> tuple[int, int, int]:
-    """Return a value's size, the cost of comparing it once, and its nesting levels of colliding sets.
+    """Return `(size, cost, levels)` for a value.
 
-    This takes linear time, because `check_collisions` has already rejected more deeply nested sets.
+    - size: how many values it consists of. A long number counts as several.
+    - cost: the work of comparing it once, where comparing two scalars costs 1.
+    - levels: how deeply sets with colliding members are nested in it.
+
+    Each of those levels measures its members again, but the time stays linear. Messages are decoded from the inside
+    out, so `check_collisions` has already limited every set in `value` to `MAX_COLLISION_LEVELS`.
     """
     if isinstance(value, int | decimal.Decimal):
         extra_size = _count_digits(value) // _DIGITS_PER_SIZE_UNIT
-        extra_cost = extra_size**2 // 10  # comparing an int with a Decimal converts it, in quadratic time
+        extra_cost = extra_size**2 // _SQUARED_SIZE_PER_COST_UNIT
         return 1 + extra_size, 1 + extra_cost, 0
     size = 1
     cost = 1
@@ -116,8 +128,8 @@ def _cost(value: Any) -> tuple[int, int, int]:
         cost += child_cost
         levels = max(levels, child_levels)
     if isinstance(value, set | frozenset | dict):
-        _, comparisons, child_levels = _collision_cost(value, [hash(member) for member in value])
-        cost += comparisons
+        _, collision_cost, child_levels = _collision_cost(value, [hash(member) for member in value])
+        cost += collision_cost
         levels = max(levels, child_levels)
     return size, cost, levels
 

@@ -118,12 +118,16 @@ def _rebuild(name: str, payload: Any) -> Exception | None:
 
 def _restore_attribute(error: Exception, name: str, attribute: str, value: Any) -> None:
     """Set a received attribute, unless it could change how the error is handled or printed."""
-    if not _has_custom_attributes(name):
+    is_discovery_error = not _has_custom_attributes(name)  # `name` is the name of the error's class
+    if is_discovery_error:
         if attribute in _ATTRIBUTES and isinstance(value, _ATTRIBUTES[attribute]):
             vars(error)[attribute] = value
-    elif attribute == "__notes__":
+        return
+    if attribute == "__notes__":
         if type(value) is list and all(type(note) is str for note in value):
             error.__notes__ = value
-    elif attribute != "print_file_and_line":  # Python would print the error as a SyntaxError
-        with contextlib.suppress(ValueError):
-            set_attribute(error, text_of(attribute), value)
+        return
+    if attribute == "print_file_and_line":  # Python would print the error as a SyntaxError
+        return
+    with contextlib.suppress(ValueError):  # the attribute is special, or would hide a method
+        set_attribute(error, text_of(attribute), value)

@@ -45,6 +45,8 @@ def _asyncpg_range_fields(value: Any) -> Fields:
     }
 
 
+# The types that are sent as a class name and fields.
+# (module, class name) -> function that returns a value's constructor arguments.
 FOREIGN: dict[tuple[str, str], Callable[[Any], Fields]] = {
     **{("ipaddress", value_type.__name__): lambda value: {"address": str(value)} for value_type in IP},
     ("psycopg.types.range", "Range"): _range_fields,
@@ -54,7 +56,6 @@ FOREIGN: dict[tuple[str, str], Callable[[Any], Fields]] = {
     ("pg8000.types", "Range"): lambda value: dict(vars(value)),
     ("asyncpg.types", "Range"): _asyncpg_range_fields,
 }
-"""(module, class name) -> function that returns a value's constructor arguments."""
 
 _PATH = type(Path())
 
@@ -65,6 +66,8 @@ def _in_microseconds(value: Any) -> Any:
 
 _NUMPY = "bool bool_ int8 int16 int32 int64 uint8 uint16 uint32 uint64 float16 float32 float64 str_"
 
+# The types that are sent as plain data: database rows, and the scalars of drivers, pandas and NumPy.
+# (module, class name) -> function that converts a value. Missing values become None.
 ROWS: dict[tuple[str, str], Callable[[Any], Any]] = {
     ("sqlalchemy.engine.row", "Row"): tuple,
     ("sqlalchemy.engine.row", "RowMapping"): dict,
@@ -84,7 +87,6 @@ ROWS: dict[tuple[str, str], Callable[[Any], Any]] = {
     # At nanosecond precision, `item()` would return an int.
     **{("numpy", name): _in_microseconds for name in ("datetime64", "timedelta64")},
 }
-"""(module, class name) -> function that converts a value to plain data. Missing values become None."""
 
 
 def deconstruct(value: Any) -> tuple[str, Fields] | None:

@@ -55,7 +55,13 @@ def ignored_fields(instance: Any, fields: dict[str, Any]) -> list[str]:
 
 
 def without_validators(cls: Any, fields: dict[str, Any], arguments: dict[str, Any]) -> Any:
-    """Check the types of `fields`, and return an instance for the caller to fill in. Hooks see only `arguments`.
+    """Check the types of `fields`, and return an instance for the caller to fill in.
+
+    Args:
+        cls: a pydantic model or dataclass.
+        fields: the received values.
+        arguments: a copy of `fields` to build a model from. `model_construct` still calls `model_post_init`, which may
+            modify the values in place.
 
     Raises:
         ValueError: a field does not have its declared type, or violates a constraint.
@@ -96,8 +102,7 @@ def _type_checks(cls: Any) -> dict[str, Any]:
 
     Each adapter takes a 1-tuple, because an adapter for a bare model does not accept a config.
     """
-    # A constraint such as `max_length` applies to a validator's input, so its output need not satisfy it.
-    checks_constraints = not _has_validator_methods(cls)
+    has_validator_methods = _has_validator_methods(cls)
     config = {**_config_of(cls), "defer_build": False}  # we need each adapter's schema immediately
     pydantic = sys.modules["pydantic"]
     adapters = {}
@@ -105,12 +110,14 @@ def _type_checks(cls: Any) -> dict[str, Any]:
         bare_type: Any = field.annotation
         constrained_type: Any = Annotated[(bare_type, *field.metadata)] if field.metadata else bare_type
         with contextlib.suppress(pydantic.PydanticUserError):  # a type such as Self is only valid within its model
-            adapter = pydantic.TypeAdapter(tuple[constrained_type], config=config)
-            if _converts(adapter.core_schema):
+            constrained_adapter = pydantic.TypeAdapter(tuple[constrained_type], config=config)
+            if _converts(constrained_adapter.core_schema):  # the metadata may hold a validator, too
                 continue
-            if not checks_constraints:
-                adapter = pydantic.TypeAdapter(tuple[bare_type], config=config)
-            adapters[name] = adapter
+            if has_validator_methods:
+                # We receive a validator's output, but a constraint such as `max_length` applies only to its input.
+                adapters[name] = pydantic.TypeAdapter(tuple[bare_type], config=config)
+            else:
+                adapters[name] = constrained_adapter
     return adapters
 
 

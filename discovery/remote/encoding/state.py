@@ -83,16 +83,21 @@ def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[ty
         return {}
     state: dict[str, Any] = {}
     complete = True  # until an attribute is left for the receiver's constructor to recreate
-    constructed = functools.cache(lambda: _constructed_attributes(value))  # runs the constructor only if needed
+
+    @functools.cache  # the constructor runs at most once, and only if needed
+    def constructed() -> dict[str, Any]:
+        return _constructed_attributes(value)
 
     def is_recreated(name: str, attribute: Any) -> bool:
         return name in constructed() and _equivalent(attribute, constructed()[name])
 
     for name, attribute in attributes.items():
         value_type = type(attribute)
-        # These would arrive as a `ForeignPattern` or an `Unknown`, so the constructor's own value is better.
+        # Prefer the constructor's own value to one that would arrive as a `ForeignPattern` or an `Unknown`, and to a
+        # reference to the record itself, which cannot be sent.
         arrives_as_stand_in = value_type is re.Pattern or (has_fields(value_type) and not is_registered(value_type))
-        if (arrives_as_stand_in or attribute is value) and is_recreated(name, attribute):
+        is_self_reference = attribute is value
+        if (arrives_as_stand_in or is_self_reference) and is_recreated(name, attribute):
             complete = False
             continue
         try:
@@ -101,7 +106,7 @@ def state_of(value: Any, pack: Callable[[Any], Any], is_registered: Callable[[ty
             if isinstance(error.__cause__, RecursionError):  # circular, or nested too deeply
                 raise
             if isinstance(getattr(cls, name, None), functools.cached_property):
-                continue
+                continue  # the receiver computes it on first use, without the constructor, so the state stays complete
             if not is_recreated(name, attribute):
                 raise CannotTravel(f"{cls.__name__}.{name} would be lost: {error}") from None
             complete = False
@@ -142,33 +147,39 @@ def rebuild(
         return construct(cls, fields)
 
     # 1. Build an instance from copies of the fields.
-    state = dict(state)
-    fields_set = state.pop(FIELDS_SET, None)
-    validated = state.pop(VALIDATED, False)
-    if validated and models.can_skip_validators(cls, fields, state):
+    sent = dict(state)  # the sender's attributes, by name, once the two markers are removed
+    fields_set = sent.pop(FIELDS_SET, None)
+    validated = sent.pop(VALIDATED, False)
+    if validated and models.can_skip_validators(cls, fields, sent):
         instance = models.without_validators(cls, fields, _isolated(fields))
     else:
         instance = construct(cls, _isolated(fields))
 
-    # 2. Undo what the constructor did to the fields.
+    # 2. The constructor may have converted the fields. A named tuple is immutable, so build it again from the sender's
+    #    values. In any other class the fields are attributes, so add them to those that step 3 sets.
     if is_named_tuple(cls):
         items = [fields.get(name, item) for name, item in instance._asdict().items()]
         instance = tuple.__new__(cls, items)  # bypasses a custom `__new__`, which would convert the items again
-    else:  # step 3 restores them together with the state
+    else:
         arguments = arguments_of(cls)
-        state |= {arguments[key]: attribute for key, attribute in fields.items() if key in arguments}
+        sent |= {arguments[key]: attribute for key, attribute in fields.items() if key in arguments}
 
     # 3. Set each attribute that does not have the sender's value yet.
     constructed = attributes_of(instance)
-    for name, attribute in state.items():
+    for name, attribute in sent.items():
         if name in constructed and (constructed[name] is attribute or unchanged(constructed[name], attribute)):
             continue
-        if name in fields and name not in _slots(cls) and inspect.isdatadescriptor(getattr(cls, name, None)):
-            continue  # the descriptor decides where the field is stored, and that attribute is part of the state
+        if name in fields and _has_custom_descriptor(cls, name):
+            continue  # the descriptor stores the value under another name, such as `_size`, which is in `sent` too
         set_attribute(instance, name, attribute)
     if models.is_model(cls):
         models.restore_bookkeeping(instance, fields, fields_set)
     return instance
+
+
+def _has_custom_descriptor(cls: type, name: str) -> bool:
+    """Return whether a property or a similar descriptor, other than a slot, controls an attribute."""
+    return name not in _slots(cls) and inspect.isdatadescriptor(getattr(cls, name, None))
 
 
 def unknown_fields(cls: type, fields: dict[str, Any], state: dict[str, Any]) -> list[str]:
@@ -237,7 +248,11 @@ def _constructed_attributes(value: Any) -> dict[str, Any]:
 
 
 def _equivalent(ours: Any, theirs: Any, depth: int = 0) -> bool:
-    """Compare by content, also for classes without `__eq__`. OS resources such as locks only need the same type."""
+    """Compare by content, also for classes without `__eq__`.
+
+    What cannot be compared counts as equivalent: anything nested deeper than `_MAX_COMPARISON_DEPTH`, which may be a
+    cycle, and two OS resources of the same type, such as locks.
+    """
     value_type: Any = type(ours)
     if ours is theirs or depth > _MAX_COMPARISON_DEPTH:
         return True
@@ -250,7 +265,9 @@ def _equivalent(ours: Any, theirs: Any, depth: int = 0) -> bool:
             return False
         return all(_equivalent(our, their, depth + 1) for our, their in zip(ours, theirs, strict=True))
     compares_by_identity = inspect.getattr_static(value_type, "__eq__") is vars(object)["__eq__"]
-    if not compares_by_identity and not has_fields(value_type) and not inspect.isroutine(ours):
+    # The `==` of a record or a bound method is no help either: it may compare the parts by identity.
+    needs_content_comparison = compares_by_identity or has_fields(value_type) or inspect.isroutine(ours)
+    if not needs_content_comparison:
         with contextlib.suppress(ValueError):  # arrays compare element by element
             return bool(ours == theirs)
     try:
