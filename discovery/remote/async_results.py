@@ -105,7 +105,10 @@ class _GeneratorStream(Stream):
         return None if value is _END else [value]
 
     def cancel(self) -> None:
-        """Close the generator if it runs on this thread. Otherwise its own thread closes it after the next yield."""
+        """Close the generator, but only on the connection's thread, because it may be running there.
+
+        A call from another thread does nothing. The handler always calls this again when the stream ends.
+        """
         if threading.get_ident() == self._thread:
             self._generator.close()
 
@@ -128,7 +131,10 @@ class _AsyncGeneratorStream(Stream):
         return None if value is _END else [value]
 
     def cancel(self) -> None:
-        """Cancel the wait for the next value. The reading thread also closes the generator."""
+        """Cancel the wait for the next value. On the connection's thread, also close the generator.
+
+        After a call from another thread, the handler calls this again on the connection's thread.
+        """
         self._cancelled = True
         if self._next is not None:
             self._next.cancel()

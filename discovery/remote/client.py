@@ -184,6 +184,7 @@ class Client:
         address = objects.address_of(value, near)
         if address is None:
             lent = self.lend(value)
+            # `lend` returns the server's default host, so look again for the host that suits this connection.
             address = objects.address_of(value, near) or lent
         return str(address)
 
@@ -225,7 +226,8 @@ class Call:
         self._within = total_seconds(within, "within", error=BadTime) if within else client.timeout
         self.held = False
         self._cancelled = False  # `cancel` has aborted the connection, so a network error is not the server's fault
-        self._sent = False  # the call, or later its confirmation, has been sent, so it may have taken effect
+        # Whether the message that takes effect has been sent. That is the call, but during `confirm` the confirmation.
+        self._sent = False
         self._done = False  # the connection is back in the pool
         self._value: Any = None  # the held result
         self._lock = threading.Lock()  # keeps `cancel` from aborting a connection that another call has reused
@@ -380,7 +382,10 @@ class RemoteStream:
             raise ConnectionLost(f"Connection to {self._address.place} lost: {exc}") from exc
 
     def close(self) -> None:
-        """End the stream on both sides. A waiting `next_batch` returns None."""
+        """End the stream on both sides. A waiting `next_batch` returns None.
+
+        This only shuts down the socket, because another thread may be reading it. `drop` also closes it.
+        """
         self._closed = True
         self._connection.abort()
 

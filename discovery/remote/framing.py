@@ -55,7 +55,9 @@ class MessageSocket:
         self.call_id: object = None  # on a server: identifies the call that is being handled, if any
         self.forwarded = False  # on a client: the server proved that it listens at another address than we dialed
         self._forked = fork_detector()
-        # The server counts a client's silence from here: the start of its turn, plus the time to transfer each byte.
+        # `Server._tick` disconnects a client that has been silent for too long after this time. It is the time of our
+        # last `send`, plus an allowance for each byte of that message and of the one that is arriving. A large
+        # message can therefore move it into the future, so that a slow but steady transfer does not count as silence.
         self.since = uptime()
         self._timeout = sock.gettimeout()  # a copy of the socket's timeout; `_set_timeout` changes both
         self._selector = _SELECTOR()
@@ -93,16 +95,17 @@ class MessageSocket:
 
         Args:
             timeout: seconds to wait for the first byte (None: no limit). After that, the stall timeout applies.
-            whole: seconds to wait for the entire message.
+            whole: seconds to wait for the entire message. By default there is no such limit.
         """
         protocol = self.protocol
-        end = inf if whole == inf else uptime() + whole
+        deadline = None if whole == inf else uptime() + whole
         while True:
+            # Choose the socket's timeout for this read, and shorten it if the deadline comes first.
             wait = STALL_TIMEOUT_SECONDS if protocol.partial else timeout
-            if end != inf:  # never wait beyond the time for the whole message
+            if deadline is not None:
                 if wait is None:
                     wait = whole
-                remaining = max(end - uptime(), _MIN_TIMEOUT_SECONDS)
+                remaining = max(deadline - uptime(), _MIN_TIMEOUT_SECONDS)
                 wait = min(wait, remaining)
             if wait != self._timeout:
                 self._set_timeout(wait)

@@ -106,22 +106,19 @@ class ConnectionHandler:
 
     def _handle_call(self, request: bytes | bytearray) -> None:
         """Run one call and respond. A result or an error is one message, but a `Deferred` may take several."""
-        kind = Kind.RESULT
-        body = b""
+        response: Deferred | tuple[Kind, bytes]
         try:
             result = self._invoke(request)
-            if not isinstance(result, Deferred):
-                body = self._encode(result)
+            response = result if isinstance(result, Deferred) else (Kind.RESULT, self._encode(result))
         except BaseException as exc:  # noqa: BLE001 - sent to the client, including SystemExit
-            result = None
-            kind = Kind.ERROR
-            body = self._encode_error(exc)
-        if not isinstance(result, Deferred):
+            response = Kind.ERROR, self._encode_error(exc)
+        if not isinstance(response, Deferred):
+            kind, body = response
             self._connection.send(kind, body)
-        elif isinstance(result, Pending):
-            self._send_pending(result)
-        elif isinstance(result, Stream):
-            self._send_stream(result)
+        elif isinstance(response, Pending):
+            self._send_pending(response)
+        elif isinstance(response, Stream):
+            self._send_stream(response)
 
     def _invoke(self, body: bytes | bytearray) -> Any:
         """Decode a call and run its method. This sets `_guard` and `_call`, which `_next_batch` needs later."""
@@ -197,29 +194,36 @@ class ConnectionHandler:
 
     def _send_stream(self, stream: Stream) -> None:
         """Answer each request with a batch, until a `RESULT` or an `ERROR` has ended the stream."""
+        # A graceful shutdown waits for the connections that are `in_call`, but not every stream should delay it.
         self._connection.in_call = stream.delays_shutdown
         stream._disconnect = self._connection.abort
         try:
             self._connection.send(Kind.STREAM)
-            kind = Kind.BATCH
-            remainder: list[list[Any]] = []  # the remainder of an oversized batch, in reverse order
-            while kind is Kind.BATCH:
+            remainder: list[list[Any]] = []  # `_encode_first` pushes the unsent parts of an oversized batch here
+            while True:
                 self._connection.receive()  # the protocol allows only a request for the next batch
                 try:
                     with self._watching(self._connection, stream.cancel):
                         batch = remainder.pop() if remainder else self._next_batch(stream)
                     if batch is None:
-                        kind = Kind.RESULT  # ends the stream
-                    body = self._encode_first(batch, remainder)
+                        kind = Kind.RESULT
+                        body = _ENCODED_NONE
+                    else:
+                        kind = Kind.BATCH
+                        body = self._encode_first(batch, remainder)
                 except BaseException as exc:  # noqa: BLE001 - sent to the client
                     kind = Kind.ERROR
                     body = self._encode_error(exc)
                 self._connection.send(kind, body)
+                if kind is not Kind.BATCH:
+                    return
         finally:
             stream.left = self._connection.peer_closed
             stream.cancel()
 
     def _next_batch(self, stream: Stream) -> list[Any] | None:
+        """Return the next batch, or None at the end. Raise `LoanLost` if the stream must no longer be read."""
+        # `lent_to` is empty until the caller's loan has ended and someone else has borrowed the service.
         if self._guard is not None and self._guard.lent_to:
             raise LoanLost(
                 f"This generator's loan has ended, and the service has since been lent to {self._guard.lent_to}. "
@@ -231,13 +235,13 @@ class ConnectionHandler:
             self._call.log_error(exc)
             raise
 
-    def _encode_first(self, batch: list[Any] | None, remainder: list[list[Any]]) -> bytes:
+    def _encode_first(self, batch: list[Any], remainder: list[list[Any]]) -> bytes:
         """Encode as much of `batch` as fits in one message, and push the rest onto `remainder`."""
         while True:
             try:
                 return self._encode(batch)
             except CannotTravel:
-                if batch is None or len(batch) < 2:
+                if len(batch) < 2:
                     raise
                 half = len(batch) // 2
                 remainder.append(batch[half:])

@@ -8,9 +8,10 @@ As in TLS with a pre-shared key, the proofs and one session key per direction ar
 a label and the messages so far. Every later message is signed with a session key (`protocol.SessionKeys`), so relaying
 the handshake gives an outsider nothing to call with.
 
-A peer that knows no sessions exchanges one proof of the two nonces, and signs nothing. `SESSION_MARK` prevents a
-downgrade to that, like the mark in TLS 1.3's server nonce (RFC 8446, 4.1.3): a client never answers a marked challenge
-with such a proof, and a proof of any other challenge is worthless at a server that marks its own.
+A peer that knows no sessions uses a simple handshake: each side sends one proof of the two nonces, and signs nothing.
+`SESSION_MARK` keeps a relay from downgrading two newer peers to that, as in TLS 1.3 (RFC 8446, 4.1.3). If the relay
+leaves the mark in the challenge, the client sends no simple proof. If it removes the mark, the client's proof is for a
+different challenge, and the server rejects it.
 """
 
 import hashlib
@@ -66,7 +67,7 @@ def authenticate_client(connection: MessageSocket, shared_key: SharedKey, timeou
     """As a server, send a challenge, verify the client's proof and send our own.
 
     Returns:
-        None if the client proved a key. If it skipped the handshake, its first call, which is not decoded yet.
+        None on success. If the client sent a call instead of a proof, that unauthenticated call, not yet decoded.
 
     Raises:
         PermissionError: the client has a different key.
@@ -82,9 +83,10 @@ def authenticate_client(connection: MessageSocket, shared_key: SharedKey, timeou
     nonces = challenge + request[:NONCE_BYTES]
     end = min(len(request), NONCE_BYTES + MAX_ACCEPTED_KEYS * PROOF_BYTES)
     proofs = [request[start : start + PROOF_BYTES] for start in range(NONCE_BYTES, end, PROOF_BYTES)]
+    # The request does not say which handshake the client uses, so try both with each key.
     for key in keys:
         expected = _derive(key, b"session client proof", nonces)
-        if any(hmac.compare_digest(proof, expected) for proof in proofs):
+        if any(hmac.compare_digest(proof, expected) for proof in proofs):  # a client with sessions
             place = _place(connection.sock.getsockname())
             transcript = _transcript(challenge, request, place)
             connection.send(Kind.RESULT, _derive(key, b"session server proof", transcript) + place)

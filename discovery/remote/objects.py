@@ -89,7 +89,7 @@ class StreamGuard:
     """Ends the streams of a borrower's loans, once somebody else has borrowed the object.
 
     Attributes:
-        lent_to: who that is, such as "another client". Empty until then.
+        lent_to: who has borrowed it since, such as "another client". Empty until the lending queue starts that loan.
     """
 
     lent_to: str = ""
@@ -97,6 +97,17 @@ class StreamGuard:
 
 class ObjectTable:
     """Thread-safe table of one server's objects, by ID.
+
+    There are three kinds of ID. All of them are in `self._objects`:
+
+    | Created by | Valid until | Also recorded in |
+    |---|---|---|
+    | `add` | it is removed | the module's `_objects` |
+    | `lend` | the object has been idle for `keep` seconds | the module's `_objects`, and `self._lent` |
+    | `alias` | the loan ends | neither |
+
+    A "lent" object is one that was passed by reference. That is unrelated to a "loan", which is a client's exclusive
+    use of a service through `borrow`.
 
     Args:
         keep: seconds to keep a lent object after its last use.
@@ -146,11 +157,12 @@ class ObjectTable:
         """Serve an object until it has been idle for a while. See `Server.lend`."""
         with self._lock:
             table, object_id = _by_identity.get(_identity(target), (self, ""))
-            if not object_id:  # no server in this process serves it yet
+            is_served = bool(object_id)  # by any server in this process
+            if not is_served:
                 object_id = self._put(target, secrets.token_urlsafe(16))
                 self._lent[object_id] = 0.0  # `_touch` sets the expiry time
-            self._touch(object_id, keep)
-        if table is not self:
+            self._touch(object_id, keep)  # does nothing unless this table has lent the object
+        if table is not self:  # another server has it; call that outside our lock, so that we never hold both locks
             table.reset_idle_timer(object_id, keep)
         return table.address(object_id, near)
 
@@ -220,9 +232,9 @@ class ObjectTable:
             if target is None:
                 return
             self._remove(address.object_id)
-            # Only IDs from `add` keep it served. Lent IDs are in `_lent`, and the global `_objects` omits aliases.
-            added = [key for key in self._ids_of(target) if key not in self._lent and (key, self.port) in _objects]
+            added = [key for key in self._ids_of(target) if self._is_from_add(key)]
             if added:
+                # If references to the object used the removed ID, `_remove` has deleted its entry. Use another ID.
                 _by_identity.setdefault(_identity(target), (self, added[-1]))
             else:
                 self.remove(target)
@@ -254,6 +266,10 @@ class ObjectTable:
 
     def _ids_of(self, target: Any) -> list[str]:
         return [key for key, value in self._objects.items() if _identity(value) == _identity(target)]
+
+    def _is_from_add(self, object_id: str) -> bool:
+        is_alias = (object_id, self.port) not in _objects
+        return not is_alias and object_id not in self._lent
 
     def _put(self, target: Any, object_id: str) -> str:
         self._objects[object_id] = target
@@ -332,7 +348,6 @@ def method(target: Any, name: str) -> Callable[..., Any]:
         return partial(_is_true, target)
     if not target_is_class and name in getattr(target_class, "_readable", ()):
         return partial(getattr, target, name)
-    hint = ", and no @readable attribute of that name"
     if not name.startswith("_"):
         found = None  # the raw class attribute, which `getattr` would bind or, for a property, run
         for cls in target_class.__mro__:
@@ -342,13 +357,19 @@ def method(target: Any, name: str) -> Callable[..., Any]:
         is_class_method = isinstance(found, (classmethod, staticmethod))
         is_callable = callable(found) or isinstance(found, partialmethod | singledispatchmethod)
         is_instance_method = is_callable and not isinstance(found, type)  # a nested class is no method
+        # A served instance exposes both kinds of method. A served class exposes only class and static methods.
         if is_class_method or (is_instance_method and not target_is_class):
             return getattr(target, name)  # type: ignore[no-any-return]
         if target_is_class and name == "new" and found is None:
             return target  # type: ignore[no-any-return]
         if target_is_class and is_instance_method:
             hint = ". It is an instance method, so create an instance first with new(...)"
-    raise NoSuchMethod(f"{target_class.__qualname__} has no public method {name!r}{hint}")
+            raise _no_such_method(target_class, name, hint)
+    raise _no_such_method(target_class, name, ", and no @readable attribute of that name")
+
+
+def _no_such_method(cls: type, name: str, hint: str) -> NoSuchMethod:
+    return NoSuchMethod(f"{cls.__qualname__} has no public method {name!r}{hint}")
 
 
 def _is_true(target: Any, name: str) -> bool:

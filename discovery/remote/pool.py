@@ -79,7 +79,9 @@ class ConnectionPool:
         self._idle: dict[tuple[str, int], list[tuple[float, MessageSocket]]] = {}  # (last used, connection)
         self._size = 0  # the number of idle connections
         self._answered: dict[tuple[str, int], float] = {}  # when each server last answered; `tidy` forgets old times
-        self._redirects: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}  # the endpoints to dial
+        # The endpoints to dial, in order, instead of those in a server's address. `follow` stores the announced ones.
+        # When one of several endpoints has responded, `_connect` stores only that one.
+        self._redirects: dict[tuple[str, int], tuple[tuple[str, int], ...]] = {}
         self._closed = False  # makes `release` close connections; `close` sets it, and the next `acquire` clears it
         call_after_fork(self._reset_after_fork)
 
@@ -135,21 +137,25 @@ class ConnectionPool:
             connection.close()
 
     def follow(self, server: tuple[str, int], places: Sequence[tuple[str, int]]) -> None:
-        """See `Client.follow`. If the server has moved, its earlier endpoints are redirected too."""
+        """Dial `places` for the addresses that name `server`.
+
+        If `server` is not among them, it has moved. It is still dialed first, because the announcement may be forged.
+        Earlier redirects move with it: after moves from A to B and from B to C, an address that names A reaches C.
+        """
         if [*places] == [server]:  # it is only where its name says
             self._redirects.pop(server, None)
             return
-        sources = [server]
-        targets = tuple(places)
+        redirected = [server]
+        endpoints = tuple(places)
         has_moved = server not in places
         if has_moved:
             self.forget(Address("", *server))  # a call to the old endpoint could hang
-            sources += [source for source, old_targets in list(self._redirects.items()) if server in old_targets]
-            targets = (server, *places)
+            redirected += [earlier for earlier, dialed in list(self._redirects.items()) if server in dialed]
+            endpoints = (server, *places)
         with self._lock:
-            for source in sources:
-                self._redirects.pop(source, None)  # so that it becomes the newest entry
-                self._redirects[source] = targets
+            for name in redirected:
+                self._redirects.pop(name, None)  # so that it becomes the newest entry
+                self._redirects[name] = endpoints
             while len(self._redirects) > _MAX_REDIRECTS:
                 oldest = next(iter(self._redirects))
                 del self._redirects[oldest]
@@ -214,8 +220,9 @@ class ConnectionPool:
                 self._answered[server] = self._clock()
             return connection
 
-        # No endpoint has responded.
-        if "," in address.host:  # next time try all again
+        # No endpoint has responded. If the address lists several hosts, try them all next time. Any other redirect
+        # came from `follow`, and is kept because it is the only record of where the server has gone.
+        if "," in address.host:
             self._redirects.pop(server, None)
         for place in {server, *places}:
             self._on_lost(Address(address.object_id, *place))
@@ -227,7 +234,10 @@ class ConnectionPool:
     def _connect_to(
         self, address: Address, connect_timeout: float, within: float, keys: Sequence[bytes]
     ) -> MessageSocket:
-        """Connect within `connect_timeout` seconds, wait for the greeting, and prove one of `keys`.
+        """Connect to one endpoint, wait for the greeting, and prove one of `keys`.
+
+        `connect_timeout` limits the TCP connect, so that time is left for other endpoints. `within` limits each later
+        step: the TLS handshake, the greeting and the proof. Both are in seconds.
 
         The server speaks first, so a rejection always arrives before the call is sent and the call cannot have run.
         """
@@ -252,11 +262,12 @@ class ConnectionPool:
                 remaining = end - self._clock()
                 if remaining > 0:
                     return self._connect_to(address, min(connect_timeout, remaining), remaining, exc.untried)
-            hint = " (the server's access list may reject this host, or only one side speaks TLS)"
+            message = f"Cannot connect to {address.place}: {exc}"
             is_tls_error = isinstance(exc, ssl.SSLError) and re.search("CERTIFICATE|ALERT", exc.reason or "")
-            if sock is None or is_tls_error or isinstance(exc, PermissionError):
-                hint = ""  # never connected, or the error is self-explanatory
-            raise ConnectionLost(f"Cannot connect to {address.place}: {exc}{hint}") from exc
+            is_self_explanatory = sock is None or is_tls_error or isinstance(exc, PermissionError)
+            if not is_self_explanatory:
+                message += " (the server's access list may reject this host, or only one side speaks TLS)"
+            raise ConnectionLost(message) from exc
         return connection
 
     def _reset_after_fork(self) -> None:

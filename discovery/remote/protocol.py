@@ -164,8 +164,8 @@ class Protocol:
         self._role = role
         self._sendable = _TRANSITIONS_BY_ROLE[role]
         self._receivable = _TRANSITIONS_BY_ROLE[peer_role]
-        self._partial = bytearray()  # the bytes of that incomplete message
-        self._size: int | None = None  # its full size, or None until its header is complete
+        self._partial = bytearray()  # the bytes received so far, while `partial` is true
+        self._size: int | None = None  # that message's full size, or None until its header is complete
 
     def send(self, kind: Kind, body: bytes = b"") -> bytes:
         """Advance the state and return the encoded message, which the caller must then send.
@@ -194,7 +194,8 @@ class Protocol:
         """
         allowed = self._receivable.get(self.state)
         try:
-            # Fast path: a valid message that arrives in one piece, as most do. `_receive` handles every other case.
+            # Fast path: a valid message that arrives in one piece, as most do. It repeats the last steps of
+            # `_receive`, which handles every other case, to save a call and the buffering.
             if allowed and not self.partial and len(data) >= HEADER.size:
                 magic, version, number, size = HEADER.unpack_from(data)
                 if (
@@ -257,7 +258,7 @@ class Protocol:
 def _frame_size(frame: bytes | bytearray, allowed: dict[Kind, ConversationState], limit: int) -> int | None:
     """Return the size of the message with its header, or None if the header is incomplete. Raises `BadMessage`."""
     magic = frame[: len(MAGIC)]
-    if magic != MAGIC and not MAGIC.startswith(magic):
+    if not MAGIC.startswith(magic):  # only its first byte may have arrived
         raise BadMessage(f"Unrecognized protocol: the message starts with {bytes(frame[:8])!r}")
     if len(frame) < HEADER.size:
         return None

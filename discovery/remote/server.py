@@ -103,6 +103,7 @@ class Server:
         keep = total_seconds(keep, "keep", error=BadTime)
         silence = total_seconds(silence, "silence", error=BadTime)
         self._ports = range(port, port + 1)  # those that `_listen` may try
+        # Fill in unset arguments: `advertise` and the ports from the environment, and `host` from a single interface.
         if not (host or port or advertise):
             setting = read_variable("POLITICS_ADVERTISE")
             if setting:
@@ -114,7 +115,8 @@ class Server:
         self.port = port  # `start` replaces it with the bound port
         self.toward = toward
         specific_host = "" if host in WILDCARD_HOSTS else host
-        self._advertise = advertise or specific_host  # if empty, `hosts` follows this host's addresses
+        # This is empty only if the server binds a wildcard. `hosts` then follows this host's current addresses.
+        self._advertise = advertise or specific_host
         self._access = access or Access()
         # Without a certificate only `start` fails, so that a `Registry` that serves nothing can be a TLS client.
         self._tls = tls
@@ -158,7 +160,7 @@ class Server:
         found = advertised_hosts(self._interfaces, self.toward)
         if not self.host:
             return found
-        # The server is bound to the wildcard of one address family, so prefer the addresses of that family.
+        # A specific host would be in `_advertise`, so this is the wildcard of IPv4 or IPv6. Prefer that family.
         if self.host == "::":
             same_family = [host for host in found if ":" in host]
         else:
@@ -209,13 +211,14 @@ class Server:
         return self
 
     def _listen(self) -> Listener:
-        """Return a listener on the first port that is free."""
+        """Return a listener on the first port that is free. Only ports from `$POLITICS_ADVERTISE` may be skipped."""
+        has_port_argument = bool(self.port)  # `start` has not replaced it with the bound port yet
         for port in self._ports:
             try:
                 return Listener(self.host, port, accepted=self._on_accept, tick=self._tick, every=self._interval)
             except OSError as exc:
-                is_advertised_port = port != 0 and not self.port  # from $POLITICS_ADVERTISE, and not from `port=`
-                if exc.errno != errno.EADDRINUSE or not is_advertised_port:
+                is_from_environment = port != 0 and not has_port_argument
+                if exc.errno != errno.EADDRINUSE or not is_from_environment:
                     raise
         raise OSError(errno.EADDRINUSE, "All ports in $POLITICS_ADVERTISE are in use. Publish a larger range")
 
@@ -259,7 +262,10 @@ class Server:
         self._table.remove_address(address)
 
     def lend_alone(self, target: Any, address: Address | None, error: Exception) -> Address:
-        """Return a new, exclusive address for an object. Until `take_back`, calls to `address` raise `error`."""
+        """Return a new, exclusive address for an object. Until `take_back`, calls to `address` raise `error`.
+
+        This starts a loan for `borrow`. It is unrelated to `lend`: the address does not expire while idle.
+        """
         if address is not None:
             self._table.bar(address.object_id, error)
         return self._table.alias(target)
@@ -302,8 +308,9 @@ class Server:
         return f"<Server {self._advertise or '*'}:{self.port} serving {len(self._table)}>"
 
     def _refer(self, value: Any) -> str | None:
+        """Return the address to send instead of part of a result, or None to send it by value."""
         if not objects.goes_by_reference(value):
-            return self._client.refer(value)
+            return self._client.refer(value)  # the address of a proxy, and None for anything else
         return str(self._table.lend(value, near=getattr(self._local, "near", "")))
 
     def _host_for(self, near: str) -> str:
