@@ -19,6 +19,9 @@ MAX_EVENTS = 10_000
 _PRUNE_INTERVAL_WRITES = 64
 """Minimum number of writes between scans for dead entries."""
 
+_TOLERATED_DEAD_ENTRIES = 64
+"""A scan is skipped unless the dead entries outnumber the space's tuples by more than this."""
+
 
 class RingEndpoint:
     """Exposes a tuple space to remote clients, through these methods only."""
@@ -96,7 +99,7 @@ class RingEndpoint:
             self._writes_until_prune -= len(entries)
             if self._writes_until_prune <= 0:
                 self._writes_until_prune = _PRUNE_INTERVAL_WRITES
-                if len(self._entries) > 2 * len(self._space) + _PRUNE_INTERVAL_WRITES:  # most of them are gone
+                if len(self._entries) > 2 * len(self._space) + _TOLERATED_DEAD_ENTRIES:
                     self._entries = {number: old for number, old in self._entries.items() if old.alive}
 
 
@@ -148,15 +151,17 @@ class _EventBatches(Stream):
         self._stream = stream
 
     def next_batch(self) -> list[Any] | None:
+        """Wait for one event, and return it with all that are already queued. Return None after the last event."""
+        batch = []
         try:
-            batch = [self._stream.get()]
+            batch.append(self._stream.get())
             while batch[-1].kind != "close":
                 batch.append(self._stream.get(0))
         except RequestExpired:
             pass  # there are no more now
         except RequestCanceled:
             return None
-        # The tuple of a `close` event is None.
+        # A `close` event has None instead of a tuple, and `and` passes that on unchanged.
         return [[event.kind, event.tuple and plain(event.tuple), event.missed] for event in batch]
 
     def cancel(self) -> None:

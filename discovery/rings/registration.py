@@ -123,10 +123,10 @@ class Registration:
             retry_forever(self._stopped, longest=self._retry, failed=self._log_failure)(self._step)
 
     def _step(self) -> None:
-        """Join a ring and follow it for `retry` seconds, or, if already joined, follow it until it is lost.
+        """Follow a ring, after joining one if necessary. Raise if the registration is lost.
 
-        Each return starts a new `retry_forever`, and so resets the backoff. A new membership therefore returns only
-        once it has lasted `retry` seconds. If it is lost earlier, the backoff keeps growing.
+        A membership takes two steps. The first joins, and returns once it has lasted `retry` seconds. That return
+        resets the backoff, because `_run` then starts a new `retry_forever`. The second has no time limit.
         """
         until = inf
         if self._membership is None:
@@ -146,12 +146,20 @@ class Registration:
                 events.drop()
 
     def _follow(self, ring: RemoteSpace, entry: RemoteEntry, events: RemoteEvents, until: float) -> bool:
-        """Follow the ring's events. Return True at `until` and False after `close`. Raise if the ring is lost."""
+        """Follow the ring's events. Return True at time `until`, or remove our tuple and return False after `close`.
+
+        `close` cancels `events`. The stream then returns a `close` event and sets `events.closed`, which ends the loop.
+
+        Raises:
+            RequestExpired: the ring has dropped our tuple.
+            RequestCanceled: the ring was closed, or this host's address has changed.
+            ConnectionLost: the ring is unreachable.
+        """
         while not events.closed:
             remaining = max(_MIN_WAIT_SECONDS, until - uptime())
             try:
                 event = events.get(min(self._period, remaining))
-            except RequestExpired:  # no event came, so do the periodic checks
+            except RequestExpired:  # from `get`, this only means that no event came, so do the periodic checks
                 if self._address(ring) != self._registered_address:
                     self._finger.client.forget(ring.address)  # pooled connections use the old address
                     entry.cancel()
@@ -174,7 +182,9 @@ class Registration:
     def _join(self, ring: RemoteSpace) -> None:
         _, name, _, description = self.tuple
         self._registered_address = self._address(ring)  # before the write, to miss no change
-        events = ring.notify("delete", ("name", name, None, description))  # before the write, to miss no event
+        # Subscribe before the write, to miss no event. "delete" means expired or cancelled. We do not subscribe to
+        # "take", so a tuple that another process takes is not written again.
+        events = ring.notify("delete", ("name", name, None, description))
         try:
             entry = ring.write(self.tuple, SimpleRenewer(self._period))
         except BaseException:

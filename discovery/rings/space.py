@@ -108,7 +108,9 @@ class RemoteSpace:
         pattern = _remote_template(template)
         found: list[Any] = []
         after = -1  # the cursor of the first page
-        size = FIRST_PAGE_TUPLES  # shrinks when a page cannot be sent, and doubles after each one that could
+        # The page size shrinks when a page cannot be sent, and doubles after each one that could. Size 0 is special:
+        # the ring then moves the cursor past one tuple without sending it.
+        size = FIRST_PAGE_TUPLES
         while limit is None or len(found) < limit:
             wanted = size if limit is None else min(size, limit - len(found))
             try:
@@ -117,7 +119,7 @@ class RemoteSpace:
                 if wanted > 1:
                     size = max(1, wanted // _PAGE_SHRINK_FACTOR)
                 elif wanted == 1 and skip:
-                    size = 0  # a page of 0 skips one tuple
+                    size = 0  # skip the tuple that cannot be sent
                 else:
                     raise  # if even a page of 0 fails, it is the template that cannot be sent
                 continue
@@ -126,7 +128,7 @@ class RemoteSpace:
             if cursor is None:
                 break
             after = cursor
-            doubled = max(1, 2 * size)
+            doubled = max(1, 2 * size)  # after a skip, continue with a page of one tuple
             size = min(doubled, MAX_PAGE_TUPLES)
         return found
 
@@ -178,7 +180,8 @@ class RemoteSpace:
     def _request(self, method: str, template: Fields, timeout: Duration | None) -> "RemoteRequest":
         timeout = total_seconds(timeout, "timeout", error=BadTime)
         within = None
-        if timeout is not None and type(timeout) in (int, float):  # the ring rejects an invalid timeout
+        # `total_seconds` returns a value of an invalid type unchanged. Send that as it is, for the ring to reject.
+        if timeout is not None and type(timeout) in (int, float):
             within = timeout + RESPONSE_GRACE_SECONDS
         call = Call(self._client, self.address, method, [_remote_template(template), timeout], within=within)
         return RemoteRequest(call)

@@ -51,21 +51,23 @@ class _Table(Generic[T]):
     def insert(self, values: dict[Any, T | OrderedDict[int, T]], field: Any, item: T) -> None:
         value = item.stored[field]
         key = value if type(value) in SCALAR_TYPES or hashable(value) else _UNHASHABLE
-        bucket = values.setdefault(key, item)
-        if isinstance(bucket, OrderedDict):
-            bucket[item.number] = item
-        elif bucket is not item:  # the second item with this value
-            values[key] = OrderedDict(((bucket.number, bucket), (item.number, item)))
+        found = values.setdefault(key, item)  # the first item with this value is stored without a bucket
+        if isinstance(found, OrderedDict):
+            found[item.number] = item
+        elif found is not item:  # this is the second, so put both into a bucket
+            values[key] = OrderedDict(((found.number, found), (item.number, item)))
 
     def discard(self, field: Any, item: T) -> None:
         values = self.fields[field]
         value = item.stored[field]
         key = value if type(value) in SCALAR_TYPES or hashable(value) else _UNHASHABLE
-        bucket = values[key]
-        if isinstance(bucket, OrderedDict):
-            del bucket[item.number]
-        if bucket is item or not bucket:
+        found = values[key]
+        if found is item:  # it is stored without a bucket
             del values[key]
+        elif isinstance(found, OrderedDict):
+            del found[item.number]
+            if not found:
+                del values[key]
 
     def by_value(self, field: Any, value: Any) -> list[Collection[T]]:
         if field not in self.fields:

@@ -58,9 +58,14 @@ class TupleSpace:
         self._lock = threading.Lock()
         self._notifier = _Notifier(self)  # entered before the lock, so that it exits after the lock is released
         self._wake = threading.Condition(self._lock)
-        self._sweeper: threading.Thread | None = None  # the background thread; it clears this when it exits
-        self._sweeper_wakes = _NOT_SCHEDULED  # when that thread runs next
-        self._sweeper_missing = False  # the thread is needed but could not be started
+        # The background thread is in one of these states, which change only under the lock:
+        # - not needed: `_sweeper` is None, and `_sweeper_wakes` is `_NOT_SCHEDULED`;
+        # - failed to start: the same, but `_sweeper_missing` is true;
+        # - working: `_sweeper_wakes` is `_ALREADY_AWAKE`;
+        # - asleep: `_sweeper_wakes` is its next deadline, or `_NOT_SCHEDULED` if it has none.
+        self._sweeper: threading.Thread | None = None
+        self._sweeper_wakes = _NOT_SCHEDULED
+        self._sweeper_missing = False
         self._renewals = ThreadPool(self._call_renewer)
 
     def write(self, fields: Fields, expires: Expiry = None) -> Entry:
@@ -258,7 +263,9 @@ class TupleSpace:
                 request.confirm()
         except BaseException:
             if request.state in ("waiting", "held"):
-                with contextlib.suppress(AttributeError, KeyError):  # interrupted before the space had the request
+                # A new request is "waiting" even before the space has queued it. If it never was queued, removing it
+                # fails: it has no `number` yet (AttributeError), or is not in the index (KeyError).
+                with contextlib.suppress(AttributeError, KeyError):
                     request.cancel()
             raise
         return answer
@@ -270,6 +277,7 @@ class TupleSpace:
             if answered.wait(min(_THREAD_RETRY_SECONDS, remaining)):
                 break
             remaining -= _THREAD_RETRY_SECONDS
+            # `_settle` expires what is due. The notifier then wakes those requests, and tries to start the thread.
             with self._notifier, self._lock:
                 self._settle()
         timeout = None if remaining == inf else max(0.0, remaining)
@@ -383,7 +391,8 @@ class TupleSpace:
             with self._lock:
                 # 2. Sleep until the next deadline, or until `_wake_sweeper` reports an earlier one.
                 wakes = self._state.next_due
-                if wakes == -inf:  # another renewal is already due
+                is_renewal_due = wakes == -inf  # see `SpaceState.next_due`
+                if is_renewal_due:
                     continue
                 self._sweeper_wakes = wakes
                 pause = _IDLE_TIMEOUT_SECONDS if wakes == inf else max(0.0, wakes - self.now())
@@ -410,6 +419,8 @@ def _check_limit(limit: int | None) -> None:
 class _Notifier:
     """Context manager that delivers pending notifications after an operation has released the space's lock.
 
+    It takes the lock again to collect them and to append events to their streams. Callbacks then run without the lock.
+
     Callers take the lock separately: Ctrl-C could interrupt an `__enter__` written in Python and leave it held.
     """
 
@@ -425,8 +436,9 @@ class _Notifier:
         space = self._space
         state = self._space._state
 
-        # 1. Skip the lock if there is nothing to do, as after most operations. Empty lists prove that only while the
-        #    lock is free: its holder may have emptied them, and still be delivering our changes.
+        # 1. Return without the lock if there is nothing to do, as after most operations. Empty lists are not enough:
+        #    another thread may have emptied them in step 2, and still be delivering our events. That thread would hold
+        #    the lock, so test the lock after the lists.
         has_pending_work = state.answered or state.failed or state.events or state.due_renewals
         if not has_pending_work and not space._lock.locked():
             sweeper_wakes_in_time = state.deadlines.next >= space._sweeper_wakes

@@ -41,7 +41,11 @@ class TupleEvent(NamedTuple):
 
 
 class Item:
-    """A tuple in the space, with its expiry and the take that holds it."""
+    """A tuple in the space, with its expiry and the take that holds it.
+
+    Requests can see it while it is `listed`, has no `holder`, and `expires` is in the future. `renewing` does not hide
+    it, but keeps it listed after `expires`, so that a late response from its renewer can make it visible again.
+    """
 
     __slots__ = ("expires", "holder", "listed", "number", "renewal_lead", "renewer", "renewing", "stored")
     number: int  # set by `SpaceState.write`
@@ -172,14 +176,19 @@ class SpaceState(Generic[W, L]):
         """
         if item.listed and item.renewer is renewer and item.renewing:
             late = item.expires <= now
-            # An extension starts now if it is late. A refusal (0 seconds) keeps the current expiry.
+            # An extension starts at the current expiry, or now if that has passed. A renewer refuses by returning
+            # 0 seconds, which leaves the expiry as it is.
             start = max(now, item.expires) if seconds else item.expires
             self._set_lifetime(item, start, seconds, next_renewer)
             if late and item.holder is None:
                 self._offer(item, now)
 
     def withdraw(self, item: Item, now: float) -> bool:
-        """Remove a tuple. Return False if it is gone or held by a take. A held tuple expires if it is put back."""
+        """Remove a tuple, and return whether this call removed it.
+
+        A tuple that a take holds is not removed, because the take may still be confirmed. It is marked as expired
+        instead, so that it disappears if the take puts it back.
+        """
         if not item.listed:
             return False
         if item.holder is not None:
@@ -202,8 +211,9 @@ class SpaceState(Generic[W, L]):
         """
         if self.closed:
             raise _closed_error()
-        for item in self._visible(waiter.template, now):
-            self._serve(waiter, item)  # with the oldest match
+        oldest_match = next(iter(self._visible(waiter.template, now)), None)
+        if oldest_match is not None:
+            self._serve(waiter, oldest_match)
             return
         if seconds == 0:
             waiter.state = "failed"
