@@ -8,11 +8,14 @@ PERMISSION_HINT = (
     "permission denied. The user needs SELECT, INSERT, UPDATE and DELETE on the tables politics_*, USAGE on the "
     "sequence politics_jobs_id_seq (PostgreSQL), and CREATE on the schema until the tables exist"
 )
-LOCKED = (
+_LOCKED_HINT = (
     f"locked by another transaction for {LOCK_TIMEOUT_SECONDS:g} s. "
-    "End that transaction or, if it is yours, pass it as on=connection",
-    False,
+    "End that transaction or, if it is yours, pass it as on=connection"
 )
+
+# Each pair is (the message to show, whether the error is permanent). An empty message keeps the driver's own.
+_PERMANENT = "", True
+LOCKED = _LOCKED_HINT, False
 DISK_FULL = "the disk is full. Free some space", False
 ACCESS_DENIED = "access denied. Check the user and password in the URL, and the user's permissions", True
 TIMED_OUT = "no response in time. Check the server, or raise the limit with ?timeout=60", False
@@ -32,13 +35,13 @@ ERROR_HINTS: dict[str, tuple[str, bool]] = {
         "the pooler is in statement mode. Set pool_mode = transaction, or connect directly to the server",
         True,
     ),
-    # MySQL
-    "(1205,": (f"{LOCKED[0]}. mysqldump takes such a lock unless you pass --single-transaction", False),
-    "(1290,": READ_ONLY,
-    "(1792,": READ_ONLY,
-    "(1044,": ACCESS_DENIED,
-    "(1045,": ACCESS_DENIED,
-    "(1142,": (PERMISSION_HINT, True),
+    # MySQL: match the error number, as in "(1205, ...)".
+    "(1205,": (f"{_LOCKED_HINT}. mysqldump takes such a lock unless you pass --single-transaction", False),
+    "(1290,": READ_ONLY,  # ER_OPTION_PREVENTS_STATEMENT
+    "(1792,": READ_ONLY,  # ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
+    "(1044,": ACCESS_DENIED,  # ER_DBACCESS_DENIED_ERROR
+    "(1045,": ACCESS_DENIED,  # ER_ACCESS_DENIED_ERROR
+    "(1142,": (PERMISSION_HINT, True),  # ER_TABLEACCESS_DENIED_ERROR
     "(1665,": ("unsupported binary log format. Set binlog_format to ROW or MIXED", True),
     # SQLite
     "disk is full": DISK_FULL,
@@ -50,23 +53,23 @@ ERROR_HINTS: dict[str, tuple[str, bool]] = {
     "malformed": ("the file is corrupt. Restore it from a backup, or move it away", True),
     # Any database
     "mismatch, certificate": (HOSTNAME_MISMATCH_HINT, True),
-    "certificate verify failed": ("", True),
-    "does not match host name": ("", True),
-    "SSL was required": ("", True),
-    "no schema has been selected": ("", True),
+    "certificate verify failed": _PERMANENT,
+    "does not match host name": _PERMANENT,
+    "SSL was required": _PERMANENT,
+    "no schema has been selected": _PERMANENT,
     "No space left": DISK_FULL,
     "read-only": READ_ONLY,
     "timed out": TIMED_OUT,
     # The original message is clear enough, e.g. a wrong database name or unrelated tables with our names.
-    "does not exist": ("", True),
-    "(1049,": ("", True),
-    "(1054,": ("", True),
-    "(1820,": ("", True),
-    "(1862,": ("", True),
-    "(3118,": ("", True),
-    "no such column": ("", True),
+    "does not exist": _PERMANENT,
+    "(1049,": _PERMANENT,  # ER_BAD_DB_ERROR
+    "(1054,": _PERMANENT,  # ER_BAD_FIELD_ERROR
+    "(1820,": _PERMANENT,  # ER_MUST_CHANGE_PASSWORD
+    "(1862,": _PERMANENT,  # ER_MUST_CHANGE_PASSWORD_LOGIN
+    "(3118,": _PERMANENT,  # ER_ACCOUNT_HAS_BEEN_LOCKED
+    "no such column": _PERMANENT,
 }
-"""Fragment of an error -> (replacement message, whether the error is permanent). "" keeps the original message."""
+"""The pair for each fragment of an error's text. The first fragment that matches is used."""
 
 
 def explain_error(cause: BaseException) -> tuple[str, bool]:

@@ -31,6 +31,8 @@ log = logging.getLogger("politics")
 
 DEFER_SECONDS = 5.0
 """Upper bound on a job's first deferral, and on how long this process then skips similar jobs."""
+_MAX_DEFER_FACTOR = 120
+"""The longest deferral, as a multiple of `DEFER_SECONDS`. That makes it ten minutes."""
 
 running_job: ContextVar[Job | None] = ContextVar("politics_job")
 """The job whose `with` block the caller is in."""
@@ -177,11 +179,12 @@ class Job:
 
         Args:
             why: the reason, shown to operators.
-            same: a substring near the start of the encoded data. This process skips jobs with the same prefix for a
-                few seconds, so that it does not defer an unknown task's jobs faster than other workers can claim them.
+            same: a substring near the start of the encoded data, such as a task's name. For a few seconds, this process
+                skips all jobs whose data is identical up to the end of that substring. Otherwise it could defer an
+                unknown task's jobs faster than other workers can claim them.
         """
         first = min(self.backoff, DEFER_SECONDS)
-        pause = backoff(self.attempt, random.random(), first=first, longest=120 * DEFER_SECONDS)
+        pause = backoff(self.attempt, random.random(), first=first, longest=_MAX_DEFER_FACTOR * DEFER_SECONDS)
         if same:
             before, found, _ = self._job_lease.job.data.partition(same)
             self._table.skip_prefix(before + found, min(pause, first))
@@ -213,16 +216,18 @@ class Job:
         if self._forked():  # a child must not settle its parent's job
             return False
 
-        # 1. The block has settled the job itself. An error changes that only if `complete` joined a transaction.
+        # 1. Handle a block that has settled the job itself. That is final, unless it used `complete(on=…)` and raised.
         if self._settled and error is None:
             return False
-        if self._settled and self._on is None:
+        if self._settled and self._on is None:  # it raised, but there is no transaction to roll back
             self._log_late_error(error)
             return handled
-        if self._on is not None and is_open(self._on):
-            return False  # let the error roll back the transaction that completed the job
+        if self._on is not None and is_open(self._on):  # it raised, and the transaction of `complete` is still open
+            return False  # let the error propagate and roll that transaction back
 
-        # 2. Record the block's outcome. If the job was completed in a transaction, the error may have rolled that back.
+        # 2. Record the block's outcome. Usually the job is not settled yet. The other case is an error after the
+        # transaction of `complete` has ended. If it was rolled back, the job is still running and its failure is
+        # recorded. If it was committed, the job is done and `_fail` raises `JobLost`.
         try:
             if error is None:
                 self._record_outcome(self.complete)

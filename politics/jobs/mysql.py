@@ -104,7 +104,7 @@ class MySQLServer(DatabaseServer):
 
     def __init__(self, parts: SplitResult) -> None:
         options = {"timeout": f"{LOCK_TIMEOUT_SECONDS:g}", **dict(parse_qsl(parts.query))}
-        # `access` and the base class each remove the options that they know, so any that are left are unknown.
+        # The next two calls modify `options`: each removes the entries that it knows. Any that are left are unknown.
         self._settings, self._path, self._tls = access(parts, options)
         super().__init__("mysql+pymysql", self._settings.timeout, options)
         if options:
@@ -152,7 +152,8 @@ class MySQLServer(DatabaseServer):
             timer = threading.Timer(seconds, _shut_down, [sock])
             timer.start()
             try:
-                if _is_read_only(driver) and len(self._settings.endpoints) > 1:
+                is_read_only = _is_read_only(driver)  # this query is the probe, so it runs even with one server
+                if is_read_only and len(self._settings.endpoints) > 1:
                     raise _Demoted("the server is read-only")  # so that readers follow the primary, too
             finally:
                 timer.cancel()
@@ -194,7 +195,10 @@ class MySQLServer(DatabaseServer):
             connection.exec_driver_sql(table)
 
     def is_conflict(self, error: BaseException) -> bool:
-        """Return whether there was a deadlock, a conflicting write in a cluster, or a switchover before the write."""
+        """Return whether there was a deadlock, a conflicting write in a cluster, or a switchover before the write.
+
+        In all three cases nothing was written, so the caller can retry.
+        """
         code = error.args[0] if error.args else None
         return isinstance(error, _Demoted) or code in _CONFLICT_CODES
 

@@ -234,37 +234,40 @@ class Queue:
         table = self._job_table()
         end = self._now() + timeout
         notifier = self._process.get().notifier
-        changes_seen = None  # set late, because `notifier.count` starts a listener, which most calls do not need
+        changes_seen = None  # the notifier's count from before the latest poll; None until step 4 first reads it
         failures = 0  # polls in a row that the database has failed
-        contended = 0  # polls in a row that saw a waiting job but did not get it
+        contended = 0  # polls in a row that got no job although one seemed to be ready
         while not notifier.closed:
-            # 1. Poll. Without a job, `seconds` is how long to wait before the next poll.
+            # 1. Try to claim a job. If there is none, `seconds` becomes the time until the next poll.
             try:
                 with table.connect_deadline(end - self._now()):
                     if job := self._take(table, before):
                         return job
                     seconds = self._settle_and_get_delay(table)
                     failures = 0
-                # A job that is waiting but cannot be claimed is being claimed by another worker.
-                contended = contended + 1 if seconds <= 0 else 0
-                if contended > 1:
-                    seconds = backoff(contended, random.random(), first=0.005, longest=1.0)
             except StoreUnavailable as error:
                 if self._now() >= end or (error.permanent and not self._database.worked):
                     raise
                 failures += 1
-                contended = 0
                 if failures == 1:
                     log.warning("%s: waiting for the database: %s", self.name, error)
                 seconds = backoff(failures, random.random(), first=0.1, longest=5.0)
 
-            # 2. Give up at the timeout.
-            if contended == 1:  # retry immediately, even after the timeout
+            # 2. A job may be ready although we got none: it has just become due, or another worker is claiming it.
+            # The first time, try again immediately, even after the timeout. After that, back off.
+            job_seems_ready = not failures and seconds <= 0
+            contended = contended + 1 if job_seems_ready else 0
+            if contended == 1:
                 continue
+            if contended > 1:
+                seconds = backoff(contended, random.random(), first=0.005, longest=1.0)
+
+            # 3. Give up at the timeout.
             if self._now() >= end:
                 return None
 
-            # 3. Wait for a change. After the first poll, only take a count and poll again, so that no job is missed.
+            # 4. Wait for a change. Counting changes starts a listener, which most calls do not need, so the first pass
+            # has no count yet. It takes one and polls again without waiting, in case a job has arrived in between.
             if changes_seen is not None:
                 notifier.wait(changes_seen, min(seconds, end - self._now()))
             changes_seen = notifier.count()
@@ -275,7 +278,10 @@ class Queue:
         return max(0.01, self._settle_and_get_delay(self._job_table()))
 
     def _settle_and_get_delay(self, table: JobTable) -> float:
-        """Apply due transitions, and return the seconds until the next poll, or 0 if a job is waiting."""
+        """Apply due transitions, and return the seconds until the next poll.
+
+        Return 0 if a job is waiting, or if a transition was due, because that may have made a job ready.
+        """
         readiness = table.readiness()
         if readiness.seconds <= 0:
             self._settle(table)
@@ -294,14 +300,19 @@ class Queue:
                 notify_dead(self.on_dead, self.name, job, JobLost(f"job {job.id} of {self.name!r}: {error}"))
 
     def _settle_if_due(self, table: JobTable) -> float:
-        """Apply due transitions at most once a second. Return the current time, from which a new lease counts."""
+        """Apply due transitions at most once a second, and return the time afterwards.
+
+        The caller claims a job next, and measures the job's lease from that time.
+        """
         local = self._process.get()
-        started_at = self._now()
-        if started_at < local.settle_at:
-            return started_at
+        now = self._now()
+        if now < local.settle_at:
+            return now
         # Always settle the first time: nothing else finds leases from before a reboot.
-        is_due = not local.settle_at or table.readiness().seconds <= 0
-        local.settle_at = started_at + max(1.0, cooldown_seconds(self._now() - started_at))
+        is_first_time = local.settle_at == 0.0
+        is_due = is_first_time or table.readiness().seconds <= 0
+        query_seconds = self._now() - now
+        local.settle_at = now + max(1.0, cooldown_seconds(query_seconds))
         if is_due:
             self._settle(table)
         return self._now()

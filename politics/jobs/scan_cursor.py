@@ -58,6 +58,7 @@ class ScanCursor:
             full_scan: whether it was a full scan.
         """
         seconds = finished_at - started_at
+        # The first scan has nothing to be compared with, and counts as slow.
         was_slow = seconds > SLOW_SCAN_FACTOR * self._fastest_seconds
         self._fastest_seconds = min(self._fastest_seconds or seconds, seconds)
         if full_scan:
@@ -71,11 +72,13 @@ class ScanCursor:
             self._set_mark(*found, full_scan=full_scan)
 
     def _set_mark(self, priority: int, job: int, *, full_scan: bool) -> None:
+        """Make `job` the mark of its priority. Dropping a mark is safe: that priority is then scanned in full."""
         marks = dict(self._marks)
-        if full_scan:  # it did not reach lower priorities
+        if full_scan:
+            # The scan stopped at this job, so the marks of lower priorities may still hide a retried job. Drop them.
             marks = {other: mark for other, mark in marks.items() if other > priority}
         marks[priority] = job
-        if len(marks) > MAX_MARKS:
+        if len(marks) > MAX_MARKS:  # start over, so that the statement stays short
             marks = {priority: job}
         self._marks = marks
 
@@ -94,16 +97,18 @@ def first_after_marks(first: Select[tuple[int]], marks: int) -> ColumnElement[in
 
     Args:
         first: the query that selects and locks the first job in the queue.
-        marks: the number of marks.
+        marks: the number of marks, at least 1. They are in descending order of priority.
     """
     # Each part is an index range that PostgreSQL can seek to. COALESCE stops at the first range with a job.
+    # With marks at priorities 5 and 2, the parts are: above 5, at 5, between 5 and 2, at 2, and below 2.
     parts = list[ColumnElement[bool]]()
-    below = list[ColumnElement[bool]]()
-    for at in range(marks):
-        priority = bindparam(f"priority_{at}", type_=BigInteger)
+    priorities = [bindparam(f"priority_{at}", type_=BigInteger) for at in range(marks)]
+    for at, priority in enumerate(priorities):
         job = bindparam(f"after_{at}", type_=BigInteger)
-        parts.append(and_(jobs.c.priority > priority, *below))  # the priorities between this mark and the previous one
+        if at == 0:
+            parts.append(jobs.c.priority > priority)
+        else:
+            parts.append(and_(jobs.c.priority > priority, jobs.c.priority < priorities[at - 1]))
         parts.append(and_(jobs.c.priority == priority, jobs.c.id > job - OVERLAP_IDS))
-        below = [jobs.c.priority < priority]
-    parts.append(and_(*below))  # the priorities below the last mark
+    parts.append(jobs.c.priority < priorities[-1])
     return func.coalesce(*(first.where(part).scalar_subquery() for part in parts))

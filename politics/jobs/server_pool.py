@@ -72,7 +72,8 @@ class DatabaseServer(abc.ABC):
         self._logins = pop_login_source(options)
         self._pool_size = int(options.pop("connections", DEFAULT_POOL_SIZE))
         self._pool = ProcessLocal(functools.partial(_Pool, self._pool_size))
-        # SQLAlchemy's pool would roll back returned connections, and log an error for dead ones. We close those.
+        # By default SQLAlchemy rolls back a connection when it is returned, and logs an error if it is dead. That is
+        # turned off, because `use` closes a connection after any error.
         self._engine = create_engine(
             f"{dialect}://",
             creator=lambda: self._connect(max(MIN_CONNECT_SECONDS, self._remaining(seconds))),
@@ -142,7 +143,7 @@ class DatabaseServer(abc.ABC):
             self._deadline.until = outer
 
     def _remaining(self, most: float) -> float:
-        """Return the seconds until this thread's `connect_deadline`, if it has one, but no more than `most`."""
+        """Shorten a timeout of `most` seconds so that it ends by this thread's `connect_deadline`, if there is one."""
         until = getattr(self._deadline, "until", math.inf)
         return min(most, until - time.monotonic())
 
@@ -176,17 +177,13 @@ class DatabaseServer(abc.ABC):
                     closed_by_server = is_readable(self._socket_of(driver))
                     if not closed_by_server:
                         self._probe(driver, PROBE_TIMEOUT_SECONDS)
+                        return connection
                 except (self.errors, OSError):
                     self._close(idle)  # the others use the same route and have been idle even longer
-                    _drop(connection)
-                    continue
-                except BaseException:
+                except BaseException:  # e.g. Ctrl-C, which may leave the probe's response unread
                     _drop(connection)
                     raise
-                if closed_by_server:
-                    _drop(connection)
-                    continue
-                return connection
+                _drop(connection)  # the server has closed it, or the probe has failed
         return None
 
     def _close(self, idle: deque[tuple[Connection, float]]) -> None:

@@ -12,11 +12,13 @@ from sqlalchemy.sql.elements import ColumnElement
 
 
 class Compiled(NamedTuple):
-    """A statement's SQL, with the parameters that are computed on each run and those that are constant."""
+    """A statement's SQL, with the parameters that the caller does not supply."""
 
     sql: str
     called: dict[str, Callable[[], Any]]
+    """The parameters that are computed on each run, by calling these functions."""
     fixed: dict[str, Any]
+    """The parameters that are constant."""
 
 
 class Prepared:
@@ -29,7 +31,7 @@ class Prepared:
     def __init__(self, statement: Any) -> None:
         self.statement = statement
         self.known = dict[str, Compiled]()
-        """Compiled forms, by dialect name."""
+        """The cache of `compiled`, by dialect name."""
 
     @property
     def is_select(self) -> bool:
@@ -37,13 +39,14 @@ class Prepared:
 
     def compiled(self, dialect: Dialect) -> Compiled:
         if dialect.name not in self.known:
+            # `run` passes the values by name, but SQLite's dialect uses positional parameters by default.
             with_named_parameters = sqlite.dialect(paramstyle="named") if dialect.name == "sqlite" else dialect
-            made = self.statement.compile(dialect=with_named_parameters)
+            compiled = self.statement.compile(dialect=with_named_parameters)
             # The driver gets the SQL directly, so we must supply the values that SQLAlchemy would have filled in.
-            binds = {name: bind for bind, name in made.bind_names.items()}
+            binds = {name: bind for bind, name in compiled.bind_names.items()}
             called = {name: bind.callable for name, bind in binds.items() if bind.callable}
             fixed = {name: bind.value for name, bind in binds.items() if not (bind.callable or bind.required)}
-            self.known[dialect.name] = Compiled(str(made), called, fixed)
+            self.known[dialect.name] = Compiled(str(compiled), called, fixed)
         return self.known[dialect.name]
 
     def run(self, driver: Any, dialect: Dialect, values: Mapping[str, Any], execute: Callable[..., Any]) -> Any:
@@ -85,7 +88,10 @@ class Change:
         if columns:
             whole = whole.returning(*columns)
         self.whole = whole if listed else Prepared(whole)
-        """The single statement, for databases with `RETURNING`. The others use `run`."""
+        """The single statement, for databases with `RETURNING`. The others use `run`.
+
+        With `listed`, its SQL depends on the length of the list, so it is a plain SQLAlchemy statement.
+        """
         these = key.in_(bindparam("these", expanding=True))
         self._which = which
         self._change = change.where(these)

@@ -84,6 +84,7 @@ FOREVER_SECONDS = 1e11
 """Stands in for an infinite duration, which MySQL cannot store."""
 _MAX_SKIPPED_PREFIXES = 100
 SECONDS: ColumnElement[float] = bindparam("seconds", type_=Double)
+"""How long the job stays in its new state: the lease if it is running, `keep` if done, and the pause if delayed."""
 OUT_OF_RETRIES = c.failures >= c.retries
 MAKE_WAITING = {"state": JobState.WAITING.sql, "until": null()}
 
@@ -128,7 +129,17 @@ class QueueReadiness(NamedTuple):
 
 
 class JobTable:
-    """The state transitions of one queue's jobs. Every method raises the same errors as `Database.run`."""
+    """The state transitions of one queue's jobs. Every method raises the same errors as `Database.run`.
+
+    The `_prepare_*` methods build the statements in advance. Most are named after the method that runs them: `fail`
+    runs `_fail`. They share these bind parameters:
+
+    - `job` and `its_attempt` identify the attempt that the worker holds.
+    - `seconds` is how long the job stays in its new state; see `SECONDS`.
+    - `message` is the text to store: a result, an error, the reason for a deferral, or progress.
+
+    A write with `safe=False` skips SQLite's fsync, because it need not survive a power failure.
+    """
 
     def __init__(self, database: Database, queue: str) -> None:
         self._database = database
@@ -150,9 +161,11 @@ class JobTable:
         """Build the statements that enqueue a job and look up a duplicate key."""
         # Tables created by early versions have no column defaults.
         counters = {"attempt": 0, "failures": 0}
-        later = {"queue": self.queue, "state": JobState.LATER.sql, "put_at": self._database.now}
-        self._later = self._database.insert(jobs).values(**later, **counters)
+        delayed_job = {"queue": self.queue, "state": JobState.LATER.sql, "put_at": self._database.now}
+        self._later = self._database.insert(jobs).values(**delayed_job, **counters)
+        """The INSERT of a delayed job. `put` adds its due time."""
         self._insert = self._later.values(state=JobState.WAITING.sql)
+        """The same INSERT with another state, for a job that is due immediately."""
         self._put, self._put_once = self._insert_statements(self._insert)
         same_key = and_(self._in_queue, c.key == bindparam("its_key", type_=Text), c.state < JobState.DONE.sql)
         self._same_key = Prepared(select(c.id, c.data).where(same_key))
@@ -161,12 +174,14 @@ class JobTable:
         self._by_id_locking = Prepared(by_id.with_for_update())
 
     def _prepare_claiming(self) -> Select[tuple[int]]:
-        """Build the statements that claim and renew jobs. Return the query for the first waiting job.
+        """Build the statements for `claim`, `mark` and `renew`. Return the query for the first waiting job.
 
-        `_update_skipped` calls this again whenever the skipped prefixes change.
+        That query contains the skipped prefixes, so `_update_skipped` calls this again whenever they change.
         """
         now = self._database.now
         steady = self._database.steady
+
+        # 1. Find the first waiting job.
         paused = exists().where(queues.c.name == self.queue, queues.c.paused)
         not_skipped = (func.substr(c.data, 1, len(prefix)) != prefix for prefix in self._skipped_prefixes)
         waiting = select(c.id).where(self._in_queue, c.state == JobState.WAITING.sql, ~paused, *not_skipped)
@@ -178,7 +193,9 @@ class JobTable:
         else:
             first = waiting.order_by(c.priority.desc(), c.id).limit(1)
         self._first = Prepared(first)
+        """`first` as a statement of its own, which only reads."""
 
+        # 2. Claim a job: the first one, the first one before a watermark, or the one with a given id.
         claimed: dict[str, Any] = {"state": JobState.RUNNING.sql, "attempt": c.attempt + 1, "began_at": now}
         claimed["holder"] = bindparam("worker", callable_=lambda: self._database.holder(os.getpid()), type_=Text)
         claimed["result"] = null()  # clear the previous attempt's progress
@@ -198,13 +215,17 @@ class JobTable:
             return Prepared(change.where(c.id == first_after_marks(search, marks)).returning(*columns))
 
         self._claim_after = functools.cache(claim_after)
+
+        # 3. Read a `Watermark`.
         self._moment_now = Prepared(select(func.max(c.id), now))
 
+        # 4. Renew leases.
         these = c.id.in_(bindparam("their_ids", expanding=True))  # so that MySQL locks only these rows
         held = and_(these, self._running, tuple_(c.id, c.attempt).in_(bindparam("held", expanding=True)))
         renewed = update(jobs).values(until=steady + c.lease)
         self._renew = Change(_unlocked(held, most=None), renewed, c.id, c.attempt, listed=True)
         self._held = select(c.id, c.attempt).where(held)
+        """The query for which of the given attempts are still running."""
         return first
 
     def _prepare_ending(self) -> None:
@@ -218,7 +239,8 @@ class JobTable:
         self._complete = Prepared(end.values(done))
         self._delete = Prepared(delete(jobs).where(owned))
         self._job_state = Prepared(select(c.state, c.attempt, c.error).where(c.id == bindparam("job")))
-        final = or_(OUT_OF_RETRIES, cast(SECONDS, Double).is_(None))  # `fail` gets no pause if it must not retry
+        must_not_retry = cast(SECONDS, Double).is_(None)  # `fail` was called with `pause=None`
+        final = or_(OUT_OF_RETRIES, must_not_retry)
         failed = _set(
             ended_at=now,
             error=message,
@@ -233,7 +255,10 @@ class JobTable:
         self._free_key = Prepared(update(jobs).where(owned).values(key=null()))
 
     def _prepare_settling(self, first: Select[tuple[int]]) -> None:
-        """Build the statements that apply time-based transitions, and the query for the next one."""
+        """Build the statements that apply time-based transitions, and the query for `readiness`.
+
+        Only that query uses `first`, the result of `_prepare_claiming`.
+        """
         now = self._database.now
         steady = self._database.steady
         expired = and_(self._running, c.until <= steady)
@@ -244,6 +269,7 @@ class JobTable:
         activate_due = Change(_unlocked(due), update(jobs).values(MAKE_WAITING))
         delete_old = Change(_unlocked(old), delete(jobs))
         self._settle = activate_due, delete_old
+        """The two statements that `settle` runs before `_expire`."""
         lost = _set(
             state=case((OUT_OF_RETRIES, JobState.DEAD.sql), else_=JobState.WAITING.sql),
             until=null(),
@@ -335,8 +361,11 @@ class JobTable:
         """
         if self._skipped_prefixes:
             self._update_skipped()
-        if self._idle and not self._database.on_postgresql and not self._database.run(self._first):
-            return None  # the update below would lock an SQLite file even if it changed nothing
+        # Even a claim that finds nothing locks an SQLite file, and takes a whole transaction on MySQL. So if the queue
+        # is probably empty, check that with a read.
+        should_read_first = self._idle and not self._database.on_postgresql
+        if should_read_first and not self._database.run(self._first):
+            return None
         values = {"seconds": seconds}
         if before:
             values |= before._asdict()

@@ -72,13 +72,17 @@ class RegisteredTask:
                 raise BadJob(f"{work.__qualname__} is a method. Put @jobs.task on its class instead")
 
     def describe(self, work: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the job data for a call to this function or bound method.
+        """Return the job data for a call to `work`: this task's function, or a bound method of this task's class.
+
+        For a method, the key "object" holds the instance's id if the task has `find`, and otherwise its constructor's
+        arguments. In that case "state" holds any other attributes.
 
         Raises:
             BadJob: the arguments do not match the signature, or the object has no id.
         """
         data: dict[str, Any] = {"task": self.name}
-        if isinstance(self.work, type):
+        is_class_task = isinstance(self.work, type)
+        if is_class_task:
             owner = work.__self__
             method = self._method(work.__name__)
             _check_arguments(f"{self.name}.{work.__name__}", method, (owner, *args), kwargs)
@@ -95,7 +99,7 @@ class RegisteredTask:
             state = extra_state(work.__self__, classes) if stores_instance else {}
             packed = {name: pack_objects(value, classes) for name, value in data.items()}
             if state:
-                packed["state"] = state  # `extra_state` has packed it
+                packed["state"] = state  # added last, because `extra_state` returns it already packed
             return packed
         except RecursionError as error:
             raise BadJob(f"The arguments of {self.name} are nested too deeply") from error

@@ -75,7 +75,7 @@ class WorkerProcesses(LifeCycle):
 
     def give_up(self) -> bool:
         """Kill the processes that have not exited in time. Return whether there were any."""
-        if not self.is_inside():
+        if not self.is_inside():  # one of our own threads would be waiting for itself
             self.thread.join(RELEASE_SECONDS)
         self._send(signal.SIGKILL)
         return self.alive
@@ -111,7 +111,7 @@ class WorkerProcesses(LifeCycle):
             log.warning("%s: starting another one", outcome)
             started_successfully = status == EXIT_TIMED_OUT or now() - started_at > STARTUP_SECONDS
             failures = 0 if started_successfully else failures + 1
-            if failures > 1:
+            if failures > 1:  # the first failure is restarted immediately, so the backoff counts from the second
                 self._stop.wait(backoff(failures - 1, random.random(), first=0.2, longest=5.0))
 
     def _run_one(self) -> tuple[str, int]:
@@ -142,7 +142,8 @@ class WorkerProcesses(LifeCycle):
         assert child.stdin
         child.stdin.close()
         if status == EXIT_TIMED_OUT and can_list_children():
-            self._kill_group(child.pid, delay=TERMINATE_SECONDS)  # its reaper is sending SIGTERM to the job's commands
+            # The process has left a helper that sends SIGTERM to the job's commands. Give them time to exit.
+            self._kill_group(child.pid, delay=TERMINATE_SECONDS)
         elif status:
             self._kill_group(child.pid, delay=0.0)
         return status

@@ -31,18 +31,22 @@ class TaskTerm:
     """Stands in for a `LeaseTerm` while the supervisor runs a task. The job's own lease is a row in the database."""
 
     valid = True
+    """Always true, so that `lost` is set only by `ask_to_stop`, and not when the job's lease expires."""
 
     def __init__(self, job: Job, clock: Clock) -> None:
         self.name = repr(job)
         self.lost = LostEvent(self)
         """Set when the task must stop."""
         self._job = job
+        # `LostEvent` needs these two from its term. It waits on the clock, and is set once there is a reason.
         self._clock = clock
-        self._stop_reason = ""  # `lost` reads it, and counts as set once it is not empty
+        self._stop_reason = ""
 
     def remaining(self) -> float:
-        """Return the seconds until another worker may claim the job. Only `ask_to_stop` sets `lost`."""
-        return math.inf if self._job._settled else self._job.remaining()  # a task may complete its job early
+        """Return the seconds until another worker may claim the job."""
+        if self._job._settled:  # e.g. the task has completed its job early, so there is no lease left to expire
+            return math.inf
+        return self._job.remaining()
 
     def ask_to_stop(self, reason: str) -> None:
         """Set `lost`, which cancels an async task."""
@@ -57,13 +61,13 @@ class TaskTerm:
         task = asyncio.current_task()
         assert task is not None
         unsubscribe = self.lost.subscribe(functools.partial(loop.call_soon_threadsafe, task.cancel))
-        if self.lost.is_set():  # while it was waiting for the loop
+        if self.lost.is_set():  # it was set before we subscribed, so the callback has missed it
             task.cancel()
         try:
             return await work
         finally:
             unsubscribe()
-            del task, unsubscribe  # see `SharedLoop.wait`
+            del task, unsubscribe  # avoids a reference cycle: the task keeps its error, whose traceback has this frame
 
 
 @contextlib.contextmanager

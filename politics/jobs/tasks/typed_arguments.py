@@ -67,6 +67,7 @@ def extra_state(instance: Any, classes: Mapping[str, type]) -> dict[str, Any]:
     """Return the attributes of a dataclass that its constructor does not take. Raise `BadJob` if one would be lost."""
 
     def pack(value: Any) -> Any:
+        """Pack one attribute. `state_of` expects `CannotTravel`, and then omits the attribute if that is harmless."""
         try:
             packed = pack_objects(value, classes)
             dumps(packed)  # raises if it cannot be stored
@@ -84,6 +85,10 @@ def restored(cls: type, fields: dict[str, Any], state: dict[str, Any], classes: 
     """Return an instance with the attributes it had when the job was enqueued."""
 
     def unchanged(constructed: Any, stored: Any) -> bool:
+        """Return whether the constructor's value would be stored the same way. If so, `rebuild` keeps that value.
+
+        For example, a tuple is stored as a list, and the constructor may have turned it back into a tuple.
+        """
         try:
             return dumps(pack_objects(constructed, classes)) == dumps(pack_objects(stored, classes))
         except (BadJob, TypeError, ValueError):
