@@ -84,7 +84,15 @@ class AsyncTerm:
 
 
 class Lead:
-    """The single-use asynchronous context manager that `lead` returns."""
+    """The single-use asynchronous context manager that `lead` returns.
+
+    The block runs in a task, and a campaign thread holds its lease. They signal each other in this order:
+
+    1. `_elected`: the thread has won the lease, so the block can start.
+    2. `_lost_event`: the lease is lost, if that happens before the block ends. Leaving the block sets it too.
+    3. `_exited`: the block is over, so the thread can release the lease.
+    4. `_ended`: the thread is about to exit, so `__aexit__` can return.
+    """
 
     def __init__(self, name: str, cancel: bool, time_limit: Duration | None, options: Options) -> None:
         # No grace period: at interpreter exit the event loop has stopped, so the block would never finish.
@@ -108,11 +116,12 @@ class Lead:
         if self._task is not None:
             raise RuntimeError("A lead() can be entered only once. Call lead() again")
         self._task = task
-        self._cancelling = task.cancelling()  # the cancellation requests that predate the block
+        self._cancelling = task.cancelling()
+        """The number of cancellation requests that the task had before the block. More mean a new request."""
         self._loop = asyncio.get_running_loop()
         self._elected: asyncio.Future[LeaseTerm] = self._loop.create_future()
         self._lost_event = asyncio.Event()
-        self._ended = self._loop.create_future()  # done when the campaign thread is about to exit
+        self._ended = self._loop.create_future()
         self._leader_loop.begin()
         try:
             term = AsyncTerm(await self._elected, self._lost_event)
@@ -151,7 +160,7 @@ class Lead:
         assert self._task is not None
         self._request_release()
         self._lost_event.set()
-        cancelled: asyncio.CancelledError | None = None
+        deferred_error: asyncio.CancelledError | None = None
         # The store's timeouts normally end this much sooner. After one lease there is nothing left to release.
         deadline = self._loop.time() + max(_MIN_RELEASE_WAIT_SECONDS, self._leader_loop.policy.ttl)
         while self._leader_loop.alive:
@@ -164,11 +173,13 @@ class Lead:
                 else:
                     await asyncio.wait({self._ended}, timeout=remaining)
             except asyncio.CancelledError as exc:
-                cancelled = exc
+                deferred_error = exc
         if self._leader_loop.alive:
             log.warning("%s: timed out waiting for the store to release the lease", self._leader_loop.group)
-        if cancelled and self._task.cancelling() > self._cancelling:  # someone else's request is still pending
-            raise cancelled
+        # The error may come from our own request, which `__aexit__` has already withdrawn. In that case it is dropped.
+        is_cancelled_by_others = self._task.cancelling() > self._cancelling
+        if deferred_error and is_cancelled_by_others:
+            raise deferred_error
 
     # Event loop.
 
@@ -186,6 +197,7 @@ class Lead:
                 self._task.cancel()
 
     def _report_end_of_task(self, _task: object) -> None:
+        """Log a usage error. `__aexit__` removes this callback, so it runs only if the block outlives its task."""
         log.error(
             "%s: the task that entered lead() has ended before the block, so nothing will be cancelled when leadership "
             "is lost; enter it in the task that does the work (asyncio.wait_for may create another task, "
@@ -208,6 +220,7 @@ class Lead:
         self._exited.wait()
 
     def _report_end(self) -> None:
+        """Tell the event loop that the campaign thread is about to exit."""
         self._call_on_loop(self._finish)
 
     def _call_on_loop(self, function: Callable[..., None], *args: object) -> None:
@@ -283,26 +296,27 @@ async def work_while_leading(
     require_async(name, work)
     job = accepting_term(work, "term")
     report_term_parameter(name, work, "term")
-    failures = 0
+    failures = 0  # this process's consecutive failures, which set its backoff
     poll = LeasePolicy(ttl=options.get("lease_ttl", 10.0)).poll
-    streak = FailureStreak(SystemClock())
+    streak = FailureStreak(SystemClock())  # the job's failures in all processes, which are kept in the lease record
     while True:
         leading = lead(name, **options)
-        # These two tell the outer `except` what an error means.
-        was_elected = False  # if not, the campaign has failed
-        stopped = False  # if so, the error is an interruption, and not the job's failure
-        leading._leader_loop.streak = streak  # each term has a new loop
+        leading._leader_loop.streak = streak  # `lead` makes a new loop for each term, but the streak must span terms
+        # The outer `except` needs these two to tell a failed campaign, a failed job and an interruption apart.
+        was_elected = False
+        is_interruption = False
         try:
             async with leading as term:
                 was_elected = True
                 try:
                     await job(term)
                 except BaseException as error:
-                    stopped = term.lost.is_set()  # leaving the block always sets it
-                    if isinstance(error, Exception):  # before the release, which writes the streak
-                        streak.end(classify(error, stopped=stopped))
+                    # This must happen inside the block. Leaving it sets `lost` and writes the streak to the store.
+                    is_interruption = term.lost.is_set()
+                    if isinstance(error, Exception):
+                        streak.end(classify(error, stopped=is_interruption))
                     raise
-                stopped = True  # the job is done, so only the end of the term can interrupt the wait below
+                is_interruption = True  # the job has succeeded, so no later error is its failure
                 failures = 0
                 await term.wait_lost()
         except BaseException as exc:
@@ -314,5 +328,5 @@ async def work_while_leading(
                 failures += 1
                 log.error("%s: cannot campaign, will retry: %s", name, exc)
             else:
-                failures = report_term(name, classify(exc, stopped=stopped), failures)
+                failures = report_term(name, classify(exc, stopped=is_interruption), failures)
         await asyncio.sleep(pause_after_term(failures, random.random(), poll))

@@ -142,26 +142,29 @@ class LeaderLoop(LeaseLifeCycle):
                 register.close()
 
     def _plan(self, view: View) -> Note | None:
+        """Return the note to take the lease with, or None to decline it. `around` adds the job's failures to a note."""
         self.streak.inherit(view.record)
         if self._planner:
             return self._planner(view)
         return self.streak.around({CONTINUOUS_KEY: True})
 
     def _serve(self, lease: LeaseTerm) -> float:
+        """Run `govern` for one term and release the lease. Return the seconds until the next campaign."""
         # `lead` has a grace of zero for shutdown, but its block still gets time to react to the time limit.
         limits = Limits(self._limit, self.grace or DEFAULT_GRACE_SECONDS, on_abandon=self._after_job)
-        reason = ""
+        reason = ""  # logged after the release, but read before it, because releasing overwrites `lease.reason`
         try:
             with self._supervisor.holding(lease):
                 log.info("%s: elected leader (fence %d)", self.group, lease.fence)
                 self.streak.start()
                 try:
+                    # The outcome is passed on directly: a variable would form a reference cycle with its traceback.
                     self._after_job(self._supervisor.call(lambda: self._govern(lease), lease, "the job", limits))
                 finally:
-                    reason = lease.reason  # resigning overwrites it
+                    reason = lease.reason
         finally:
             log.info("%s: leadership ended (fence %d): %s", self.group, lease.fence, reason or "released")
-        return pause_after_term(self._failures, self._rng(), self.policy.poll)
+        return pause_after_term(self._failures, self._rng(), self.policy.poll)  # `_after_job` has updated the count
 
     def _after_job(self, outcome: Outcome) -> None:
         """Count and log the job's end. A job that the overseer abandons gets here again when it returns."""

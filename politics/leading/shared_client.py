@@ -44,7 +44,7 @@ class LivenessConnection:
         self.location = location
         self.stream = stream
         self.failed = False
-        """Whether a call failed while this connection was open."""
+        """Set by `SharedClient.call` when a call does not reach the object, so that reconnecting backs off."""
 
 
 class SharedClient:
@@ -134,7 +134,7 @@ class SharedClient:
                     stream.next_batch()  # returns when either side disconnects
                 self._deactivate(connection)
             stream.drop()
-            if connection.failed:
+            if connection.failed:  # a caller's thread has closed the connection, because its call failed
                 failures += 1
             else:
                 failures = 0
@@ -192,6 +192,7 @@ class SharedClient:
             except NoSuchObject as exc:
                 if not was_rejected(exc, connection.location.address.object_id):
                     raise  # raised by the object itself
+            # The call was certainly not executed. Close the connection, and retry once `_stay_connected` has a new one.
             connection.failed = True
             self._deactivate(connection)
             connection.stream.close()
@@ -228,7 +229,7 @@ class SharedClient:
             if self._location != connection.location:  # `follow` may have missed this call
                 self._abort(call)
             result = call.result()
-            if call.held:
+            if call.held:  # the server commits this result, such as a taken tuple, only once we acknowledge it
                 call.confirm()
             return result
         except RequestCanceled:

@@ -131,7 +131,16 @@ class WhileLeading:
         self.stop()
 
     def _run_service(self, term: LeaseTerm) -> None:
-        """Start the service. A second thread stops it, because `start` may block."""
+        """Start the service, and return once it has stopped. A second thread calls `stop`, because `start` may block.
+
+        The term ends in one of these ways:
+
+        - `start` fails before `stop` is called. Its error is raised, and `stop` is never called. The second thread is
+          not joined: it wakes up and exits when the release of the lease sets `term.lost`.
+        - `start` fails after `stop` was called. Its error is raised once `stop` has returned.
+        - `stop` fails. That ends the campaign, and takes precedence over an error from `start`.
+        - Both succeed.
+        """
         margin = self._leader_loop.policy.ttl / 3
         stop_errors = list[BaseException]()  # what `stop` has raised on the second thread, if anything
         clock = SystemClock()
@@ -151,7 +160,7 @@ class WhileLeading:
                 if start_failed:
                     return
                 stop_called = True
-            with user_code(last=True):
+            with user_code(last=True):  # this thread exits afterwards, so its Django connections are closed
                 try:
                     self._call_stop(term)
                 except BaseException as exc:
@@ -166,10 +175,13 @@ class WhileLeading:
         except BaseException:
             with state_lock:
                 start_failed = True
-            if stop_called:  # `stop` may have caused this error; keep the lease until it returns
-                stopper.join()
-            if not stop_errors:  # otherwise the failed `stop` matters more, and is raised below
+                is_stopping = stop_called
+            if not is_stopping:
                 raise
+            stopper.join()  # keep the lease until `stop` has returned
+            if not stop_errors:
+                raise
+            # Both have failed. The error from `stop` is raised below.
         finally:
             start_ended.set()
         stopper.join()

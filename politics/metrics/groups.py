@@ -84,12 +84,15 @@ class Metrics:
         self._report = report
         self._lock = threading.Lock()  # guards the counts
         self._last_event_until = 0.0  # the end of our lease according to the events, or 0 if we have none
-        self._unrenewed_until = math.inf  # the deadline that the last failed renewal should have extended
         self._leaderless_since: float | None = self._now()  # None while a leader is known
         self._slot_started_at: float | None = None
         self._overdue = False
-        self._store_responded = False  # see `STORE_RESPONDED`
-        self._store_down = False  # from `STORE_SILENT` until `STORE_ANSWERS`
+        self._store_down = False
+        """Whether an outage is in progress: from `STORE_SILENT` until `STORE_ANSWERS`."""
+        self._store_responded = False
+        """Whether the last request succeeded, according to `STORE_RESPONDED`."""
+        self._unrenewed_until = math.inf
+        """The end of our lease when a renewal last failed. Infinite until one fails."""
         self._fence = self._terms = self._takeovers = self._renewals_failed = 0
         self._last_done = 0.0
         self._slots = dict.fromkeys((*SLOT_RESULTS.values(), "skipped"), 0)
@@ -108,12 +111,13 @@ class Metrics:
     @property
     def store_reachable(self) -> bool:
         """Whether the store has responded, and has not failed since."""
+        # An outage overrides a successful request, because reads may succeed while writes still fail.
         if self._store_down:
             return False
         if self._store_responded:
             return True
-        # After a failed renewal, a leader that writes often recovers without ever renewing again. Those writes have no
-        # event, but they move its deadline.
+        # Either nothing has responded yet, or a renewal has failed. If our lease has been extended since that failure,
+        # then another write has succeeded. Such writes have no event, and a leader that makes many never renews again.
         return self._lease_until(self._report()) > self._unrenewed_until
 
     @property
@@ -172,7 +176,8 @@ class Metrics:
 
     def _leaderless(self, lease_until: float) -> float:
         """Return for how many seconds no leader has been known, given the result of `_lease_until`."""
-        if lease_until:  # our lease may have expired, although no event has reported it yet
+        has_own_term = bool(lease_until)
+        if has_own_term:  # our lease may have expired, although no event has reported it yet
             return max(0.0, self._now() - lease_until)
         since = self._leaderless_since
         return 0.0 if since is None else self._now() - since
@@ -185,7 +190,8 @@ class Metrics:
 
     def see(self, event: Event) -> None:
         """Update the metrics from one event."""
-        # Only these events use `lease_until`. It is read outside the lock, because `report` calls into the worker.
+        # `_see_lease` ignores `lease_until` except for the events below, so it is read only for them. That happens
+        # outside the lock, because `report` calls into the worker.
         lease_until = 0.0
         if event.kind in NO_KNOWN_LEADER or event.kind is EventKind.RENEWAL_FAILED:
             lease_until = self._lease_until(self._report())
@@ -215,7 +221,8 @@ class Metrics:
             case EventKind.LED:
                 self._set_leader(until=0.0)
             case kind if kind in NO_KNOWN_LEADER:
-                # Keep the time that has already passed, since our lease expired or since an earlier such event.
+                # Backdate the start if the group was already leaderless: our lease may have expired before this event,
+                # or an earlier event may have reported the same.
                 self._leaderless_since = self._now() - self._leaderless(lease_until)
                 self._last_event_until = 0.0
         if event.fence is not None and event.bucket is None:  # buckets have separate fencing tokens

@@ -32,7 +32,7 @@ log = logging.getLogger("politics")
 PUBLISH_SECONDS = 1.0
 """How often each process shares its metrics."""
 LAST_DONE = "politics_last_slot_done_timestamp_seconds"
-"""The gauge that outlives its process, or a replaced process would take the only record of a success with it."""
+"""The only gauge that is kept after its process exits, because that process may have had the last success."""
 LEADERLESS = "politics_leaderless_seconds"
 """The gauge whose lowest value counts. For all others it is the highest."""
 
@@ -144,7 +144,12 @@ def _encode_key(name: str, labels: tuple[tuple[str, str], ...]) -> str:
 
 
 def _pooled(totals: Samples, live: Sequence[Samples]) -> Iterator[Sample]:
-    """Yield the samples of the whole server, given the gauges of its live processes."""
+    """Yield the samples of the whole server.
+
+    Args:
+        totals: the sums of the counters and the highest `LAST_DONE`, over all processes including exited ones.
+        live: the gauges of each live process.
+    """
     groups = set[str]()
     for key in sorted({key for gauges in live for key in gauges}):
         name, labels = json.loads(key)
@@ -152,10 +157,10 @@ def _pooled(totals: Samples, live: Sequence[Samples]) -> Iterator[Sample]:
         values = [samples[key] for samples in (totals, *live) if key in samples]
         value = min(values) if name == LEADERLESS else max(values)
         yield Sample(name, labels, value)
-    layout = MetricFamilies()
+    # The totals leave out counters that are still 0, so a throwaway `Metrics` supplies the full list.
+    throwaway_families = MetricFamilies()
     for group in sorted(groups):
-        # The totals leave out counters that are still 0, so get the full list from a new `Metrics`.
-        for zero in Metrics(group, layout).counters():
+        for zero in Metrics(group, throwaway_families).counters():
             yield zero._replace(value=totals.get(_key(zero), 0.0))
 
 
@@ -226,10 +231,11 @@ class _Publisher:
         """Share the gauges and what the counters have gained. The `last` write withdraws the gauges instead."""
         changed = self._changed
         self._changed = False  # before reading the counters, so that a concurrent event is published next time
-        counts = self._published
-        if changed:  # otherwise skip them: there are ten times as many counters as gauges
+        if changed:
             samples = (sample for metrics in self._by_lease.values() for sample in metrics.counters())
             counts = {_key(sample): sample.value for sample in samples if sample.value}
+        else:  # do not read them again: there are ten times as many counters as gauges
+            counts = self._published
         increments = {}
         for key, count in counts.items():
             added = count - self._published.get(key, 0)
