@@ -19,6 +19,13 @@ POLL_SECONDS = 0.1
 class CanceledRun:
     """The run that a `cancel` command concerns. Not thread-safe.
 
+    The store usually shows when the run ends. There are two cases in which the job may outlive its lease:
+
+    - The job is *abandoned*: it has ignored the command, and its leader has noted that in the record and moved on.
+    - The job is *out of reach*: its leader has stopped responding, and another process has taken over.
+
+    In both cases, a command on the job's own host can still see whether its process has exited.
+
     Args:
         register: the store.
         group: the group name.
@@ -46,13 +53,15 @@ class CanceledRun:
         self._leader: Record | None = None
         """The last record of the leader that was running the job."""
         self._is_leader_silent = False
-        """Whether that leader seems to have stopped responding, with the job still running."""
+        """Whether that leader seems to have stopped responding. It stays true once the job is out of reach."""
         self.is_out_of_reach = False
         """Whether the job's leader was replaced after it had stopped responding. The store will never show its end."""
         self._observe(record)
 
     def has_ended(self) -> bool:
-        """Read the store, and return whether the job has returned or its process has gone.
+        """Poll the store, update this object, and return whether the job has returned or its process has gone.
+
+        If the process of an abandoned job has gone, this also writes to the store, to remove the note about that job.
 
         Raises:
             StoreUnavailable: the store is unreachable.
@@ -66,7 +75,7 @@ class CanceledRun:
         is_known_dead = self._is_process_alive() is False
         if is_known_dead:
             self._has_process_exited = True
-            if job:  # it was killed, which other hosts cannot see
+            if job:  # other hosts cannot see that its process has gone, so tell them by removing the note
                 remove_order(self._register, self._group, job)
             return True
         if job or self.is_out_of_reach:  # the job may be running without the lease, so the record does not show it
@@ -97,7 +106,8 @@ class CanceledRun:
             self.is_out_of_reach = False
             return
 
-        # 2. A silent leader has lost the lease. Keep `_leader`, even if a successor's record shows the same run.
+        # 2. A silent leader has lost the lease. `_leader` and `_is_leader_silent` stay as they are, even if the new
+        # leader's record shows the same run, so that `describe_problem` names the silent process.
         silent_leader = self._leader if self._is_leader_silent else None
         if silent_leader and record.holder != silent_leader.holder:
             self.is_out_of_reach = True
@@ -114,9 +124,11 @@ class CanceledRun:
 
     def _is_being_run(self, record: Record) -> bool:
         """Return whether the record's holder has called the job, as opposed to waiting for its retry."""
-        # `unfinished` does not depend on the two times.
-        is_in_progress = read_status(self._group, record, written=0.0, now=0.0).unfinished
-        return record.state is State.HELD and is_in_progress and unfinished_run(record) == self._run
+        status = read_status(self._group, record, written=0.0, now=0.0)  # the times do not affect `unfinished`
+        is_in_progress = status.unfinished  # false for a run that waits for its retry
+        if record.state is not State.HELD or not is_in_progress:
+            return False
+        return unfinished_run(record) == self._run  # the run in progress may be a later one
 
     def _abandoned_job(self) -> AbandonedJob | None:
         """Return this run's job if the last record says that its leader has left it running."""

@@ -8,6 +8,9 @@ starts. There are two solutions, and neither changes the lease rules:
 - `--once-per` stores the start of the last successful run in the lease metadata, which each holder inherits. The
   takeover is a compare-and-swap on the record that the decision was based on, so no run can slip in between. Clock skew
   or lost metadata can cause an extra or a skipped run, but never two overlapping runs.
+
+The crontab is unknown, so `--once-per` infers it: a run is *on time* if it is requested a whole number of periods after
+an earlier run. Cron's runs usually are, and manual or late runs rarely are.
 """
 
 import math
@@ -29,7 +32,9 @@ PERIOD_SLACK = 0.1
 cron fires a second early or the day has 23 hours. For the same reason, the period counts from the start of a run."""
 
 LATE_RUN_FRACTION = 1 / 3
-"""Fraction of `--once-per` for which a run blocks an on-time run, so that a late run cannot displace the next one."""
+"""An on-time run is skipped only if the last run started less than this fraction of `--once-per` ago.
+
+For example, if a daily 03:00 job is made up for by hand at noon, it still runs at 03:00 the next day."""
 
 ON_TIME_TOLERANCE = 0.01
 """Fraction of `--once-per` by which an on-time run may deviate: about 15 minutes for a daily job."""
@@ -63,6 +68,7 @@ def is_unused(record: Record, seconds: float, wall_ms: int) -> bool:
     if other_metadata or record.orders or record.unknown:
         return False
     last_run_ms = max(inherited_metadata(record).values(), default=0)
+    # Like `at_ms`, a fencing token is comparable to Unix time in milliseconds.
     is_old = max(record.at_ms, record.fence) < wall_ms - 1000 * seconds
     last_run_has_expired = last_run_ms < wall_ms - 1000 * MAX_PERIOD_SECONDS
     return is_old and last_run_has_expired
@@ -117,19 +123,19 @@ def held_since(
     hold: float | None,
     utc_offset: UtcOffset = _utc,
 ) -> float:
-    """Return how many seconds a run from an earlier period has held the lock, or 0.0 for a run from this period.
+    """Return for how many seconds a run from an earlier period has held the lock, or 0.0 for a run from this period.
 
-    Without `once_per`, runs that start within `hold` seconds of each other share a period. Fencing tokens start from
-    the wall clock, so the token gives the holder's start time.
+    Without `once_per`, runs that start within `hold` seconds of each other share a period.
     """
     if record is None or record.state is not State.HELD or not (once_per or hold):
         return 0.0
     requested_ms = wall_ms - 1000 * waited
+    holder_started_ms = record.fence  # fencing tokens start from the wall clock
     period_ms = 1000 * (hold or 0.0)
     if once_per:
-        period_ms = _blocking_ms(last_run_metadata(record), once_per, record.fence, requested_ms, utc_offset)
-    if requested_ms - record.fence >= period_ms:
-        return (wall_ms - record.fence) / 1000
+        period_ms = _blocking_ms(last_run_metadata(record), once_per, holder_started_ms, requested_ms, utc_offset)
+    if requested_ms - holder_started_ms >= period_ms:
+        return (wall_ms - holder_started_ms) / 1000
     return 0.0
 
 
@@ -138,9 +144,9 @@ def metadata_after_success(
 ) -> dict[str, Any]:
     """Return the metadata to store after a successful run.
 
-    The crontab is unknown, so a run counts as on time if it starts a whole number of periods after an earlier run.
-    Manual and late runs rarely do. An early run means that cron fires more than once per period, so no start time is
-    preferred.
+    An on-time run is recorded under `ON_TIME_KEY`, and a slightly early run removes that key. For example, an hourly
+    cron job with `--once-per 1d` runs again after 22 hours. Such a job has no fixed time of day, so no later run should
+    be favored for being on time.
 
     Args:
         before: The result of `last_run_metadata`.
@@ -152,7 +158,9 @@ def metadata_after_success(
     after = {**before, LAST_SUCCESS_KEY: started_ms}
     if any(_is_on_time(before.get(key), once_per, requested_ms) for key in (ON_TIME_KEY, LAST_SUCCESS_KEY)):
         return after | {ON_TIME_KEY: requested_ms}
-    is_early = -PERIOD_SLACK <= _period_offset(before.get(ON_TIME_KEY), once_per, requested_ms) < 0
+    if ON_TIME_KEY not in before:
+        return after
+    is_early = -PERIOD_SLACK <= _period_offset(before[ON_TIME_KEY], once_per, requested_ms) < 0
     if is_early:
         del after[ON_TIME_KEY]
     return after
@@ -169,7 +177,9 @@ def _blocking_ms(
     offset_now = utc_offset(requested_ms / 1000)
     offset_before = utc_offset(min(started_ms, requested_ms) / 1000 - CATCH_UP_SECONDS)
     shift = max(0.0, offset_now - offset_before)
-    usual = max(once_per * (1 - PERIOD_SLACK) - shift, once_per * PERIOD_SLACK)
+    almost_a_period = once_per * (1 - PERIOD_SLACK)
+    shortest = once_per * PERIOD_SLACK
+    usual = max(almost_a_period - shift, shortest)
     if _is_on_time(metadata.get(ON_TIME_KEY), once_per, requested_ms):
         return 1000 * min(usual, once_per * LATE_RUN_FRACTION)
     return 1000 * usual
@@ -183,7 +193,8 @@ def _is_on_time(earlier: int | None, once_per: float, requested_ms: float) -> bo
 def _period_offset(earlier: int | None, once_per: float, requested_ms: float) -> float:
     """Return how far a request is from a whole number of periods after `earlier`, as a fraction of the period.
 
-    The result is negative for an early request, and infinite if no more than half a period has passed.
+    The result is negative for an early request. If there is no earlier run, or no more than half a period has passed,
+    it is infinite, so that the request counts as neither on time nor early.
     """
     periods = (requested_ms - earlier) / (1000 * once_per) if earlier else 0.0
     return periods - round(periods) if periods > 0.5 else math.inf

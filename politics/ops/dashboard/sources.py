@@ -47,6 +47,8 @@ _POLLS_PER_LEASE = 4
 """`History` needs this many to tell a handover from a failover."""
 _JOB_BACKOFF_FACTOR = 20
 """Counting millions of jobs is expensive, so the next poll waits this many times as long as the last one took."""
+_WHOLE_DATABASE = ""
+"""Takes the place of a queue's name in an incident that concerns the database itself."""
 
 now = SystemClock().now
 
@@ -131,8 +133,9 @@ def group_poller(
         if is_memcached:
             rows = write_errors.add_to(rows)
         history.update(rows, poller.now)
-        error = "" if store_errors(rows) else poller.omissions.error  # an outage is listed as an incident
-        hints = [hint for hint in (members.error, poller.omissions.hint, error) if hint]
+        # An outage also makes the listing of groups fail. The page shows it as an incident, so a hint would repeat it.
+        listing_error = "" if store_errors(rows) else poller.omissions.error
+        hints = [hint for hint in (members.error, poller.omissions.hint, listing_error) if hint]
         parts.publish("store", {**history.to_json(poller.now), "where": where, "hints": hints}, time.time())
         return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / _POLLS_PER_LEASE))
 
@@ -145,7 +148,9 @@ def service_poller(parts: PageParts, stack: contextlib.ExitStack, register: Regi
     If `$POLITICS_SECRET` is set, only services signed with it are shown.
     """
     secret = os.environ.get("POLITICS_SECRET", "")
-    registries = [Registry(store=store, secret=secret, interfaces=interfaces()) for store in (None, register)]
+    over_mdns = Registry(store=None, secret=secret, interfaces=interfaces())
+    in_store = Registry(store=register, secret=secret, interfaces=interfaces())
+    registries = [over_mdns, in_store]
     for registry in registries:
         stack.callback(registry.close)
 
@@ -184,9 +189,10 @@ def job_poller(parts: PageParts, admin: JobAdmin) -> Poller:
             has_dead = any(entry.dead for entry in found)
             dead = admin.list(None, [JobState.DEAD], MAX_DEAD_LETTERS, latest=True) if has_dead else []
         except ElectionError as exc:
-            incidents.update("", {"database": (None, f"The job queues cannot be read: {exc}")}, wall)
+            since = None  # it is unknown when the outage began
+            incidents.update(_WHOLE_DATABASE, {"database": (since, f"The job queues cannot be read: {exc}")}, wall)
         else:
-            incidents.update("", {}, wall)  # resolves any incident of the database itself
+            incidents.update(_WHOLE_DATABASE, {}, wall)  # resolves an outage
             for entry in found:
                 incidents.update(entry.queue, dict(_queue_problems(entry)), wall)
             queues = [_queue_json(entry, wall) for entry in found]
@@ -213,7 +219,7 @@ def _queue_json(queue: QueueStats, wall: float) -> dict[str, Any]:
 
 
 def _queue_problems(queue: QueueStats) -> Iterator[tuple[str, tuple[None, str]]]:
-    """Yield the items of `incidents.Problems` for a queue. Their start times are unknown."""
+    """Yield a queue's problems as (kind, (start time, description)). The start times are unknown, so they are None."""
     if queue.dead:
         noun = "jobs" if queue.dead > 1 else "job"
         yield "dead", (None, f"{queue.dead} {noun} failed permanently.")

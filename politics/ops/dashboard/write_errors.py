@@ -49,7 +49,11 @@ class WriteErrors:
         return row
 
     def _probe(self, groups: set[str]) -> dict[str, str]:
-        """Return the errors by group. Each server is asked once."""
+        """Return the errors by group.
+
+        A newly opened store writes test items on its first request to a server, so asking for the server's identity
+        tests writing. `PollCache` asks each server only once.
+        """
         errors = {}
         with contextlib.closing(self._open_store()) as register:
             servers = PollCache(register)

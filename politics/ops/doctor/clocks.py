@@ -57,20 +57,23 @@ def seconds_until_renewal(read: TimedRead, *, has_members: bool) -> float:
 
 
 def compare(before: Sequence[TimedRead], after: Sequence[TimedRead]) -> Iterator[ClockSkew]:
-    """Yield the skew of each leader whose record changed between the two reads.
+    """Yield the skew of each leader for which the two reads are evidence.
 
-    An unchanged record is older than the first read, so it can only prove that the leader's clock is ahead.
+    A record that changed between the reads can show that the leader's clock is ahead or behind. An unchanged record may
+    have any age, so it counts only if it shows that the clock is ahead.
     """
     earlier = {read.group: read for read in before}
     for read in after:
         first = earlier.get(read.group)
         at = read.record.at_ms / 1000
-        renewed = first is not None and first.record.key != read.record.key
-        if renewed and first is not None and at < first.started:
-            ahead = at - first.started  # negative: it was written after the first read, but stamped before it
-        else:
-            ahead = max(0.0, at - read.finished)  # positive if it was stamped after we had read it
-        if read.record.state is State.HELD and (renewed or ahead):
+        ahead = max(0.0, at - read.finished)  # positive if it was stamped after we had read it
+        renewed = False
+        if first is not None and first.record.key != read.record.key:
+            renewed = True
+            if at < first.started:  # it was written after the first read, but stamped before it
+                ahead = at - first.started
+        is_evidence = renewed or ahead > 0
+        if read.record.state is State.HELD and is_evidence:
             leader = f"{read.record.host}:{read.record.pid}"
             yield ClockSkew(read.group, leader, ahead, ticks.read_note(read.record.note) is not None)
 

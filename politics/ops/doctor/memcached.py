@@ -24,11 +24,13 @@ _MAX_WALL_CLOCK_SKEW_SECONDS = 60
 
 @dataclass(frozen=True, slots=True)
 class ClockTick:
-    """The server's `uptime` changed to `second` at a local time between `after` and `before`."""
+    """The moment at which the server's `uptime` changed to `second`."""
 
     second: int
     after: float
+    """The earliest possible local time: the change came after it."""
     before: float
+    """The latest possible local time: the change came before it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,6 +129,7 @@ def _check_identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
     number = re.match(r"(\d+)\.(\d+)\.(\d+)", server.version)
     has_usual_stats = {"pid", "uptime", "curr_items", "cmd_flush"} <= server.stats.keys()
     process_count = _count_processes(server.processes)
+    commands_work = server.commands == ""
     if not number or not has_usual_stats:
         yield danger(subject, f"is not memcached: it identifies as {server.version!r}", BYPASS_PROXY_REMEDY)
     elif server.settings.get("proxy_enabled", "no") not in ("no", "0"):
@@ -135,7 +138,7 @@ def _check_identity(server: MemcachedServer, subject: str) -> Iterator[Finding]:
         yield danger(subject, f"is {process_count} different servers behind one address", BYPASS_PROXY_REMEDY)
     elif tuple(map(int, number.groups())) < MIN_VERSION:
         yield danger(subject, f"is version {server.version}", "use 1.4 or later")
-    elif server.refusal and not server.commands:
+    elif server.refusal and commands_work:
         yield danger(subject, f"cannot be used: {server.refusal}", REFUSAL_REMEDY)
     else:
         yield fine(subject, f"is version {server.version}, up for {format_duration(server.stat('uptime'))}")
@@ -150,12 +153,13 @@ def _is_full(server: MemcachedServer) -> bool:
 
 
 def _check_commands(server: MemcachedServer, subject: str) -> Iterator[Finding]:
-    if not server.commands:
+    problem = server.commands
+    if not problem:
         return
     if server.settings.get("cas_enabled") == "yes":
-        yield danger(subject, f"fails at compare-and-swap: {server.commands}", BYPASS_PROXY_REMEDY)
+        yield danger(subject, f"fails at compare-and-swap: {problem}", BYPASS_PROXY_REMEDY)
     else:
-        yield danger(subject, f"does not support compare-and-swap: {server.commands}", "start it without -C")
+        yield danger(subject, f"does not support compare-and-swap: {problem}", "start it without -C")
 
 
 def _count_processes(processes: tuple[tuple[str, int], ...]) -> int:
@@ -257,6 +261,8 @@ def _check_clock(server: MemcachedServer, subject: str) -> Iterator[Finding]:
 def clock_rate_bounds(first: ClockTick, last: ClockTick) -> tuple[float, float]:
     """Return lower and upper bounds for the server's clock rate relative to the local clock."""
     seconds = last.second - first.second
+    # Each tick happened in a window from `after` to `before`. The outer ends give the longest possible time between
+    # the ticks, and the inner ends give the shortest.
     longest_elapsed = last.before - first.after
-    shortest_elapsed = max(last.after - first.before, 1e-9)  # the two ticks' windows may overlap
+    shortest_elapsed = max(last.after - first.before, 1e-9)  # the windows may overlap
     return seconds / longest_elapsed, seconds / shortest_elapsed

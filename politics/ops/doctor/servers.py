@@ -41,7 +41,10 @@ def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
     if server.error:
         # The operating system's text, as in `connection_remedy`. It selects only the advice.
         reached = not re.search("refused|timed out", server.error)
-        remedy = "fix this error, or correct the URL" if reached else connection_remedy(server.error, server.error)
+        if reached:
+            remedy = "fix this error, or correct the URL"
+        else:  # the error's text includes the server's address, so it also serves as `where`
+            remedy = connection_remedy(where=server.error, error=server.error)
         yield danger(server.kind, server.error, f"{remedy}. No leader can be elected until then")
         return
     for what, trips in (("a read", server.reads), ("a no-op write", server.swaps)):
