@@ -237,11 +237,10 @@ class _Transcoder:
         self._decoder = codecs.getincrementaldecoder(self._encoding)("replace")
         self._rest = b""  # transcoded, but not yet returned by `read`
         while offset:  # the offset counts transcoded bytes, so they must be read and discarded
-            block = self.read(BLOCK_BYTES)
+            block = self.read(min(offset, BLOCK_BYTES))
             if not block:
                 break
-            self._rest = block[offset:]
-            offset -= len(block) - len(self._rest)
+            offset -= len(block)
 
     def read(self, size: int) -> bytes:
         while not self._rest:

@@ -269,3 +269,15 @@ def test_stored_position_after_an_empty_line_keeps_its_checksum(path: Path) -> N
     path.write_text("second\nthird\n")  # another line ends at the same offset
     with pytest.raises(FileChanged):
         read_items(path, stored)
+
+
+@pytest.mark.parametrize("items_done", [1, 15])
+def test_resumes_in_a_file_that_grows_when_transcoded(path: Path, items_done: int) -> None:
+    written = [f"{number} {'東' * 1000}" for number in range(1000)]
+    path.write_text("\n".join(written) + "\n", encoding="utf-16")
+    assert path.stat().st_size > BLOCK_BYTES
+    found = list(filter(None, lines(path, per_item=50).begin(None)))
+    _, position = found[items_done - 1]
+    items = read_items(path, position, per_item=50)
+    numbers = [int(line.split()[0]) for item in items for line in item]
+    assert numbers == list(range(50 * items_done, 1000))
