@@ -231,6 +231,7 @@ class _Publisher:
         """Share the gauges and what the counters have gained. The `last` write withdraws the gauges instead."""
         changed = self._changed
         self._changed = False  # before reading the counters, so that a concurrent event is published next time
+        counts: Samples
         if changed:
             samples = (sample for metrics in self._by_lease.values() for sample in metrics.counters())
             counts = {_key(sample): sample.value for sample in samples if sample.value}
