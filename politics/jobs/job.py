@@ -220,14 +220,16 @@ class Job:
         if self._settled and error is None:
             return False
         if self._settled and self._on is None:  # it raised, but there is no transaction to roll back
-            self._log_late_error(error)
+            log.warning(
+                "%r raised an error after it was completed or released; its state is unchanged", self, exc_info=error
+            )
             return handled
         if self._on is not None and is_open(self._on):  # it raised, and the transaction of `complete` is still open
             return False  # let the error propagate and roll that transaction back
 
         # 2. Record the block's outcome. Usually the job is not settled yet. The other case is an error after the
-        # transaction of `complete` has ended. If it was rolled back, the job is still running and its failure is
-        # recorded. If it was committed, the job is done and `_fail` raises `JobLost`.
+        # transaction of `complete` has ended. If it was rolled back, the failure is recorded. But `_fail` raises
+        # `JobLost` if it was committed, or if the job has been lost meanwhile.
         try:
             if error is None:
                 self._record_outcome(self.complete)
@@ -236,19 +238,19 @@ class Job:
             else:
                 self.release()
         except (StoreUnavailable, JobLost) as problem:
-            if self._on is not None and isinstance(problem, JobLost):  # as when the transaction has committed
-                self._log_late_error(error)
-            else:
-                message = "%r finished, but its outcome could not be recorded, so it may run again: %s"
-                log.warning(message, self, problem, exc_info=error)
+            self._log_unrecorded(problem, error)
         finally:
             self._mark_settled()
         return handled
 
-    def _log_late_error(self, error: BaseException | None) -> None:
-        log.warning(
-            "%r raised an error after it was completed or released; its state is unchanged", self, exc_info=error
-        )
+    def _log_unrecorded(self, problem: Exception, error: BaseException | None) -> None:
+        """Log that `problem` kept the outcome from being recorded, with the block's own `error` if it had one."""
+        if self._on is not None and isinstance(problem, JobLost):
+            message = "%r raised an error after complete(on=...). It is done if that transaction committed, else lost"
+            log.warning(message, self, exc_info=error)
+        else:
+            message = "%r finished, but its outcome could not be recorded, so it may run again: %s"
+            log.warning(message, self, problem, exc_info=error)
 
     def _fail(self, error: BaseException) -> None:
         text = sanitize_error("".join(traceback.format_exception(error)))
