@@ -111,6 +111,7 @@ class ConnectionHandler:
             result = self._invoke(request)
             response = result if isinstance(result, Deferred) else (Kind.RESULT, self._encode(result))
         except BaseException as exc:  # noqa: BLE001 - sent to the client, including SystemExit
+            result = None  # release a result that could not be encoded, because sending can block
             response = Kind.ERROR, self._encode_error(exc)
         if not isinstance(response, Deferred):
             kind, body = response
