@@ -204,7 +204,8 @@ class QuorumRegister(BatchRegister):
                 if now - failed_at >= REPAIR_RETRY_SECONDS:
                     due[index] = version
 
-        # 2. Repair those cells.
+        # 2. Repair those cells. Read `identity_missing` first, because another thread may clear it meanwhile.
+        may_lack_identity = bool(due) or local.identity_missing
         if due:
             local.identity_missing = True  # a server that lacks one cell may lack the identity cell too
             jobs = [(swaps[index].name, rules.repair(local.setup, version)) for index, version in due.items()]
@@ -218,7 +219,7 @@ class QuorumRegister(BatchRegister):
                     local.repair_failed_at[swaps[index].name] = now
 
         # 3. While a server may be missing the identity cell, repair it, at most once in `REPAIR_RETRY_SECONDS`.
-        if local.identity_missing and now - local.identity_checked_at >= REPAIR_RETRY_SECONDS:
+        if may_lack_identity and now - local.identity_checked_at >= REPAIR_RETRY_SECONDS:
             local.identity_checked_at = now
             local.identity_missing = self._repair_identity(local)
 
