@@ -411,7 +411,7 @@ class LeaseRenewer:
         started = self._clock.now()
         next_due = self.renew_due()
         seconds = self._clock.now() - started
-        # A renewal or a poll that finds the store unavailable pauses the polls, until a renewal succeeds.
+        # A renewal or a poll that finds the store unavailable pauses the polls for a while.
         store_failed = self._polls_paused_until > started
         lost_to_delay = oldest and _can_cost_lease(seconds, oldest.ttl) and not oldest.valid
         if lost_to_delay and not store_failed:

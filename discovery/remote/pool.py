@@ -258,7 +258,7 @@ class ConnectionPool:
         except (OSError, UnicodeError, BadMessage) as exc:  # UnicodeError: invalid host name
             if sock is not None:
                 sock.close()
-            if isinstance(exc, KeyMismatch) and exc.untried:
+            if isinstance(exc, KeyMismatch) and exc.untried:  # connect again, to offer the remaining keys
                 remaining = end - self._clock()
                 if remaining > 0:
                     return self._connect_to(address, min(connect_timeout, remaining), remaining, exc.untried)

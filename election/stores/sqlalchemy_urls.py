@@ -1,8 +1,10 @@
 """Translates the parts of a database URL that SQLAlchemy reads differently from libpq.
 
-`postgresql://` may be meant for either, so it is read SQLAlchemy's way only where libpq's is useless. With a driver,
-as in `postgresql+psycopg://`, it is SQLAlchemy's. If both ways could work and reach different tables, the URL is
-rejected: processes of an older release may be using libpq's, and would elect a leader of their own there.
+A URL with a driver, such as `postgresql+psycopg://`, follows SQLAlchemy's rules. A plain `postgresql://` may be meant
+for either, so it follows libpq's rules, except where they give a useless result.
+
+A URL is rejected if it could work under both sets of rules and reach different tables. Processes of an older release
+may be following libpq's rules, and would elect a leader of their own.
 """
 
 import os
@@ -32,6 +34,7 @@ _MAY_CONTAIN_EQUALS = ("options", "password", "sslpassword")
 _LOGIN = re.compile(r"//[^:/?#@\[]*:(?P<password>[^@]*)@[^@?]*(?:\?|\Z)")
 """`//user:password@`, with no other @ before the options."""
 _PORT_AND_PATH = re.compile(r"\d*(?:,[^/]*)?/")
+"""Matches a supposed password that may be a port, further hosts and a path, such as `5432/shop`."""
 _SPECIAL_IN_PASSWORD = re.compile(r"[/?#\[\]]|%(?![0-9A-Fa-f]{2})")
 
 
@@ -153,6 +156,6 @@ def _join_hosts(fields: list[str], *, names_driver: bool) -> list[str]:
             ports.append("")
     joined = [field for field in fields if field.partition("=")[0] != "host"]
     joined.append(f"host={','.join(hosts)}")
-    if ports != [""]:  # a single `host=a:` keeps the port from before the path
+    if ports != [""]:  # for a single `host=a:`, add no empty `port=`, so that the URL's own port applies
         joined.append(f"port={','.join(ports)}")
     return joined

@@ -14,7 +14,7 @@ _MANAGER_NAME = "Manager-"
 
 
 def pool_pids() -> set[int]:
-    """Return every child that `multiprocessing` or one of its forks has started, whether or not it is in a pool."""
+    """Return every live child that `multiprocessing` or one of its forks has started, in a pool or not."""
     return {child.pid for child in _children()}
 
 

@@ -272,7 +272,7 @@ class LoanQueue:
             else:
                 journal.update(loan_id, record)
             # If `end` ran during the write, we may have recreated the record that it deleted. After `remove`, the
-            # record must stay for the device's next owner. Only `remove` sets an error.
+            # record must stay for the device's next owner. Once a borrower has a device, only `remove` sets an error.
             was_ended_without_removal = borrower.ended.is_set() and borrower.error is None
             if was_ended_without_removal:
                 journal.delete(loan_id)

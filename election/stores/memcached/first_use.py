@@ -33,8 +33,9 @@ class FirstUse:
     def record(self, connection: ServerConnection) -> None:
         """Store the server's `uptime`, unless that was done in this epoch. Call it after creating a cell.
 
-        Nothing is stored if the counters already show a possible loss, such as a flush, because the first use is then
-        never consulted. Nor is it stored after an upgrade (see `_is_upgrade`), where it would cause a needless wait.
+        Nothing is stored if the counters already show a possible loss other than a recent start, such as a flush,
+        because the first use is then never consulted. Nor is it stored after an upgrade (see `_is_upgrade`), where it
+        would cause a needless wait.
         """
         epoch = connection.epoch
         if epoch == self._recorded_epoch:

@@ -64,7 +64,7 @@ def state_label(row: Row) -> str:
     is_not_found = row.is_unknown and not (row.members or row.processes)
     says_no_leader = label == PROBLEM_LABELS[Reason.NEWBORN]  # several reasons have this label, and all of them count
     if says_no_leader and (is_not_found or row.lease.state is LeaseState.RESTORED):
-        return row.lease.state.value
+        return row.lease.state.value  # more exact than "no leader"
     return label or _activity(row)
 
 
@@ -102,7 +102,11 @@ def recorded_outcome(lease: LeaseStatus) -> str | None:
 
 
 def last_run(row: Row) -> LastRun | None:
-    """Return the last finished run, from the row's `runs`, or else from its lease record."""
+    """Return the last finished run.
+
+    A run that the lease record shows as cut short is the newest. Otherwise the row's `runs` have the most detail, and
+    the lease record is the fallback.
+    """
     lease = row.lease
     was_cut_short = lease.unfinished and lease.state in (LeaseState.SILENT, LeaseState.OPEN)
     was_released_after_error = lease.state is LeaseState.OPEN and lease.attempts.errors

@@ -72,7 +72,7 @@ def loop_exit_error(frame: FrameType | None, before: list[int]) -> str:
         trace = _traceback_in_flight(frame)
         if trace is None:
             return ""
-        # In Python 3.11 this finds None, because an exception in flight does not refer to its traceback.
+        # In Python 3.11 this may find None: an exception refers to its traceback only once a handler has caught it.
         error = next((referrer for referrer in gc.get_referrers(trace) if isinstance(referrer, BaseException)), None)
         was_raised_at_yield = frame.f_code.co_code[trace.tb_lasti] == YIELD_OPCODE
         if isinstance(error, GeneratorExit) or (error is None and was_raised_at_yield):
