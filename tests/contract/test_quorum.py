@@ -21,7 +21,7 @@ from election.stores.memcached.protocol import gets, parse_items
 from election.stores.quorum import register as quorum
 from election.stores.quorum.cells import Ballot, Snapshot, decode
 from election.stores.quorum.parallel import end_of_round, key_prefix
-from election.stores.quorum.rules import Version
+from election.stores.quorum.rules import Version, is_consistent
 from politics.ops.doctor import probe
 from politics.ops.doctor.quorums import check_quorum
 from tests.support import warm
@@ -94,6 +94,13 @@ def in_sync(register: Client, name: str) -> bool:
     )
 
 
+def all_servers_count(register: Client, name: str) -> bool:
+    """Return whether all three servers are in the consistent set, so that any one of them may fail."""
+    snapshots = dict(enumerate(register.snapshots(name)))
+    all_responded = all(isinstance(snapshot, Snapshot) and snapshot.cell for snapshot in snapshots.values())
+    return all_responded and is_consistent(snapshots, range(3))
+
+
 def renew(register: Client, name: str, times: int) -> None:
     """Swap repeatedly on the last write's version, as a leader does."""
     cell = register.read(name)
@@ -141,7 +148,8 @@ def test_restarted_server_is_repaired_so_that_another_may_fail(cluster: Cluster,
 
     def is_repaired() -> bool:
         repair(register, "a")
-        return in_sync(register, quorum.IDENTITY_KEY)
+        # Not `in_sync`: if the last repair times out, the server keeps the same value under an older ballot.
+        return all_servers_count(register, quorum.IDENTITY_KEY)
 
     until(is_repaired, "a repair of the identity")
     identity = register.identity()
