@@ -636,7 +636,7 @@ def test_response_received_between_calls_is_not_a_timeout(cluster: Cluster) -> N
     assert not link.error
 
 
-@pytest.mark.usefixtures("listed")
+@pytest.mark.usefixtures("listed", "no_stragglers")
 def test_index_survives_a_minority_loss_and_refills_after_a_total_one(cluster: Cluster) -> None:
     one, other = cluster.client(), cluster.client()
     assert other.names() == []
