@@ -237,7 +237,7 @@ class _LockedRun:
         """Wait up to `wait` seconds for the lock, and up to `store_timeout` for an unreachable store.
 
         The two limits differ, so a limited wait has two phases. For example, `--wait 0` gives a restarting store five
-        seconds to respond, but gives up at once if the lock is held.
+        seconds to respond, but gives up immediately if the lock is held.
         """
         max_outage = store_timeout  # the limit for each outage, in either phase
         if max_outage is None and wait is None:

@@ -345,7 +345,7 @@ def _last_run(status: LeaseStatus) -> Problem | None:
     retried = _attempts_being_retried(status)
     final_failures = count - retried  # those of runs that will not be retried
 
-    # 1. The job fails again and again.
+    # 1. The job fails repeatedly.
     if final_failures >= FAILURES_BEFORE_YIELDING:
         return Problem(Reason.FAILING, f"The job has failed {count} attempts in a row{why}")
     if status.failures.keeps_being_interrupted:

@@ -246,7 +246,10 @@ class Job:
     def _log_unrecorded(self, problem: Exception, error: BaseException | None) -> None:
         """Log that `problem` kept the outcome from being recorded, with the block's own `error` if it had one."""
         if self._on is not None and isinstance(problem, JobLost):
-            message = "%r raised an error after complete(on=...). It is done if that transaction committed, else lost"
+            message = (
+                "%r raised an error after complete(on=...). If that transaction was committed, the job is done. "
+                "Otherwise it was lost, and may be retried"
+            )
             log.warning(message, self, exc_info=error)
         else:
             message = "%r finished, but its outcome could not be recorded, so it may run again: %s"

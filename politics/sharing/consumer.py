@@ -212,7 +212,7 @@ class Consumer:
             if item:
                 return item
 
-            # 2. When stopping, go on only to report finished items, and only for a short time.
+            # 2. When stopping, continue only to report finished items, and only for a short time.
             if self._stop_reason:
                 report_deadline = min(report_deadline, self._clock.now() + FINAL_REPORT_SECONDS)
                 if not finished or self._closed or self._clock.now() >= report_deadline:

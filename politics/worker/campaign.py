@@ -233,7 +233,7 @@ class TokenLifeCycle(LeaseLifeCycle):
     def _run_iterations(self, lease: LeaseTerm, assignment: Assignment | None) -> bool:
         """Run one iteration, or several if the agenda keeps the lease. Return whether failures made us yield.
 
-        Each `_run_iteration` updates `_health`, from which the loop then decides whether to go on.
+        Each `_run_iteration` updates `_health`, from which the loop then decides whether to continue.
         """
         earlier_failures = self._health.failures
         while assignment and self._run_iteration(lease, assignment):  # None: the term ended during `next`
