@@ -129,9 +129,9 @@ def test_connection_dropped_silently_by_a_firewall_is_replaced(stores: Stores, n
 
 def hang_up(proxy: Proxy, register: Register) -> None:
     """Close the connection from the server side. For kazoo, wait until its reader thread notices."""
-    connection = getattr(register, "_connection", None)
     proxy.hang_up()
-    if isinstance(register, ZooKeeperRegister) and connection:
+    if isinstance(register, ZooKeeperRegister):
+        connection = register._holder.get().connection
         until(lambda: not connection.client.connected)
 
 
