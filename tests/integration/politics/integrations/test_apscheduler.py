@@ -37,7 +37,7 @@ STEP = 0.5
 
 PROGRAM = """
 import asyncio, os, signal, sys, threading, time
-from apscheduler.events import EVENT_JOB_EXECUTED
+from apscheduler.events import EVENT_JOB_EXECUTED, EVENT_SCHEDULER_STARTED
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.schedulers.blocking import BlockingScheduler
@@ -71,6 +71,7 @@ when = {"seconds": STEP, "start_date": "2026-01-01"}
 if jobs == "memory" or not joins:  # adding it to a shared store again could cause an extra run
     scheduler.add_job(function, "interval", **when, id="job", **options)
 scheduler.add_listener(lambda event: write("ran", event.scheduled_run_time.timestamp()), EVENT_JOB_EXECUTED)
+scheduler.add_listener(lambda event: print("started", flush=True), EVENT_SCHEDULER_STARTED)
 
 def stop(number, frame):
     if kind == "blocking":
@@ -82,13 +83,11 @@ signal.signal(signal.SIGTERM, stop)
 if kind == "asyncio":
     async def main():
         scheduler.start()
-        print("started", flush=True)
         await asyncio.to_thread(stopped.wait)
         scheduler.shutdown()
         await asyncio.sleep(0)
     asyncio.run(main())
 else:
-    print("started", flush=True)
     scheduler.start()
     if kind == "background":
         while not stopped.is_set():  # within `wait`, this thread may hold the lock for which the handler waits
@@ -151,6 +150,8 @@ def test_failover_catches_up_and_repeats_no_recorded_run(
         programs = [stack.enter_context(running(*command))]
         first = until(lambda: ran(path))[0][0]
         programs += [stack.enter_context(running(*command, "joins")) for _ in range(2)]
+        for program in programs:
+            program.line("started")  # a job in memory has no runs to catch up from before its scheduler started
         until(lambda: len(ran(path)) >= 2 and recorded(old_store) >= ran(path)[-1][1])
         safe = recorded(old_store)
         next(program for program in programs if program.popen.pid == first).kill()
