@@ -109,7 +109,7 @@ __all__ = [
     "run_while_leading",
 ]
 
-__version__ = "0.9.0.dev0"
+__version__ = "0.9.0"
 
 _HOMES = {
     "AsyncProxy": "discovery.remote",
