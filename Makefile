@@ -109,9 +109,10 @@ windows-setup: memcached .venv/windows/installed
 release: .venv/dev  ## build the wheel and sdist in dist/, and try them on every supported Python
 	@$(BIN)/python -m tests.tools.release
 
-repeat: memcached .venv/test  ## run make test repeatedly and count flaky tests: RUNS=10 BUSY=1 DELAYS=1 TESTS=path
-	@$(BIN)/python -m tests.tools.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy) -- \
-		$(PYTEST) $(if $(DELAYS),-p tests.tools.delays) $(QUICK_TESTS) $(ARGS)
+repeat: memcached .venv/test  ## run make test repeatedly and count flaky tests: RUNS=10 BUSY=1 DELAYS=1 PAUSES=all (or one) SEED=7 TESTS=path
+	@$(BIN)/python -m tests.tools.repeat --runs $(or $(RUNS),10) $(if $(BUSY),--busy) \
+		$(if $(PAUSES),--pauses $(PAUSES) --seed $(or $(SEED),0)) -- \
+		$(PYTEST) $(if $(DELAYS),-p tests.tools.delays) $(if $(PAUSES),-p tests.tools.pauses) $(QUICK_TESTS) $(ARGS)
 
 bench: tools .venv/bench $(if $(shell command -v micromamba),$(KUBERNETES_BIN))  ## benchmarks, as ratios against a baseline from the same run: ARGS=registry
 	@KUBERNETES_BIN=$$(ls -d $(KUBERNETES_BIN) 2>/dev/null) $(BIN)/python -m tests.bench $(ARGS)

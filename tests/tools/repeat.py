@@ -2,21 +2,25 @@
 
     python -m tests.tools.repeat --runs 10 --busy -- -m pytest tests/integration
 
-`--busy` adds two CPU-bound processes, and one that keeps registering and unregistering services on loopback. Arguments
-after `--` are passed to Python. The output of each failed run is saved to a file.
+`--busy` adds two CPU-bound processes, and one that keeps registering and unregistering services on loopback.
+`--pauses` stops processes now and then; see `pauses.py`. Arguments after `--` are passed to Python. The output of each
+failed run is saved to a file.
 """
 
 import argparse
 import contextlib
 import os
 import re
+import signal
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from typing import IO
 
 from tests.support.processes import ROOT
+from tests.tools.pauses import KINDS, pause_until_exit
 
 # These programs exit when their parent does, even if it is killed.
 SPIN = """
@@ -53,12 +57,24 @@ def background_load(busy: bool) -> Iterator[None]:
             process.wait()
 
 
-def run(number: int, busy: bool, arguments: list[str]) -> int:
+def run_python(arguments: list[str], output: IO[str], pauses: str | None, seed: int) -> int:
+    """Run Python, under the named kind of pause if there is one, and return its exit status."""
+    with subprocess.Popen([sys.executable, *arguments], cwd=ROOT, stdout=output, stderr=subprocess.STDOUT) as process:
+        try:
+            if pauses:
+                count = pause_until_exit(process, KINDS[pauses], seed)
+                print(f"PAUSES={pauses} SEED={seed}: {count} pauses", flush=True)
+            return process.wait()
+        finally:
+            process.terminate()  # does nothing unless we were interrupted
+
+
+def run(number: int, busy: bool, arguments: list[str], pauses: str | None, seed: int) -> int:
     """Run the suite once and print a summary. Return the number of failures, or 1 if pytest could not run."""
     with tempfile.NamedTemporaryFile("w+", prefix=f"politics-run-{number}-", suffix=".txt", delete=False) as output:
         begun, used = time.monotonic(), os.times().children_user
         with background_load(busy):
-            done = subprocess.run([sys.executable, *arguments], cwd=ROOT, stdout=output, stderr=subprocess.STDOUT)
+            status = run_python(arguments, output, pauses, seed)
             seconds, cpu = time.monotonic() - begun, os.times().children_user - used
         output.seek(0)
         text = output.read()
@@ -67,7 +83,7 @@ def run(number: int, busy: bool, arguments: list[str]) -> int:
     failed = [line for line in summary if line.startswith(("FAILED ", "ERROR ", "SKIPPED "))]
     last = lines[-1].strip("= ") if lines else "no output"
     print(f"run {number}: {last}; {seconds:.0f} s, {cpu:.0f} s of user time", *failed, sep="\n    ", flush=True)
-    if done.returncode == 0 and not failed:
+    if status == 0 and not failed:
         os.unlink(output.name)
         return 0
     print(f"    its output is in {output.name}", flush=True)
@@ -79,9 +95,17 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Run the suite repeatedly, and count the failures.")
     parser.add_argument("--runs", type=int, default=10)
     parser.add_argument("--busy", action="store_true", help="add CPU and mDNS load")
+    parser.add_argument("--pauses", choices=KINDS, help="pause all processes for 2 s, or one for 0.3 s, now and then")
+    parser.add_argument("--seed", type=int, default=0, help="of the first run's pauses; each further run adds 1")
     parser.add_argument("arguments", nargs="+", help="passed to Python")
     given = parser.parse_args()
-    failures = [run(number, given.busy, given.arguments) for number in range(1, given.runs + 1)]
+    if given.pauses and sys.platform != "linux":
+        parser.error("pauses need Linux; leave out PAUSES")
+    for ending in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C, these must resume the paused processes
+        signal.signal(ending, lambda number, _: sys.exit(128 + number))
+    failures = [
+        run(index + 1, given.busy, given.arguments, given.pauses, given.seed + index) for index in range(given.runs)
+    ]
     how = "busy" if given.busy else "quiet"
     print(f"{given.runs} {how} runs: {sum(failures)} failures, in {sum(map(bool, failures))} of them")
     return int(any(failures))

@@ -1,6 +1,7 @@
 """The tests themselves follow the rules in CONTRIBUTING.md."""
 
 import ast
+import re
 import subprocess
 import sys
 
@@ -40,6 +41,11 @@ def test_nothing_imports_a_test_file():
     sources = {path: path.read_text() for path in ROOT.glob("tests/**/*.py")}
     importers = [str(path.relative_to(ROOT)) for path, source in sources.items() if imported_test_files(source)]
     assert importers == [], "move the shared code to tests/support"
+
+
+def test_each_opt_out_from_pauses_gives_a_reason():
+    without_reason = re.compile(r"mark\.real_time(?!\(\s*reason=)")
+    assert [path.name for path in ROOT.glob("tests/**/*.py") if without_reason.search(path.read_text())] == []
 
 
 def test_contributing_names_every_directory():
