@@ -44,7 +44,10 @@ groups:
         annotations:
           summary: >-
             {{ $labels.group }}: the workers use {{ $value }} stores (split brain).
-            Run `politics doctor` on each host, and point them all at one server.
+            Run `politics doctor` to see which host uses which.
+            If they are one deployment, point them all at one server.
+            If one is staging or a laptop, give its store URL its own prefix=NAME instead, as in ?prefix=staging,
+            and add your label for the environment to both `by (...)` of this rule.
       - alert: PoliticsWorkFails
         # The window bridges the restarts of a worker that exits after each failure.
         expr: |

@@ -73,7 +73,10 @@ tests:
             exp_annotations:
               summary: >-
                 report: the workers use 2 stores (split brain).
-                Run `politics doctor` on each host, and point them all at one server.
+                Run `politics doctor` to see which host uses which.
+                If they are one deployment, point them all at one server.
+                If one is staging or a laptop, give its store URL its own prefix=NAME instead, as in ?prefix=staging,
+                and add your label for the environment to both `by (...)` of this rule.
 
   - name: the mailer fails, and its only worker keeps restarting; the report has failed once
     interval: 1m

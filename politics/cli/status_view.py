@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from rich.text import Text
 
@@ -32,8 +32,8 @@ def render_status(rows: list[Row], notes: Sequence[str] = (), *, wide: bool = Fa
     """Render one line per group, with its problems and members below it. Nothing is truncated."""
     table = _fitting_table(rows, wide)
     title, *group_lines = _with_title(table)
-    for row, line in zip(rows, group_lines, strict=True):
-        details = [*_problem_lines(row), *_run_age(row)]
+    for row, line, problems in zip(rows, group_lines, _problem_lines(rows), strict=True):
+        details = [*problems, *_run_age(row)]
         if wide:
             details += _moved_cells(row, table[0])
         if "leader" not in table[0]:
@@ -74,9 +74,9 @@ def _summary(rows: list[Row], notes: Sequence[str], wide: bool, room: int) -> li
 
     lines = screen_lines(title)
     shown = 0
-    for row, line in zip(rows, group_lines, strict=True):
+    for row, line, problems in zip(rows, group_lines, _problem_lines(rows), strict=True):
         _colour_state(line, row)
-        line.append_text(_details(_problem_lines(row)))
+        line.append_text(_details(problems))
         group = screen_lines(line)
         if len(lines) + len(group) > room_for_table:
             break
@@ -121,12 +121,18 @@ def _is_stopped_job(row: Row) -> bool:
     return row.stopped and bool(row.scheduler)
 
 
-def _problem_lines(row: Row) -> list[str]:
-    """Return a group's problems. An unreachable store or a stopped scheduler is reported once, not for each group."""
-    reported_once = set() if row.announced else {Reason.STORE}
-    if _is_stopped_job(row):
-        reported_once.add(Reason.STOPPED)
-    return [_describe_problem(problem, row.now) for problem in row.problems if problem.reason not in reported_once]
+def _problem_lines(rows: list[Row]) -> Iterator[list[str]]:
+    """Yield each group's problems. An unreachable store, and a stopped or split scheduler, are reported only once."""
+    split_schedulers = set[str]()
+    for row in rows:
+        omitted = set() if row.announced else {Reason.STORE}
+        if _is_stopped_job(row):
+            omitted.add(Reason.STOPPED)
+        if row.scheduler in split_schedulers:
+            omitted.add(Reason.SPLIT)
+        elif row.scheduler and Reason.SPLIT in row.reasons:
+            split_schedulers.add(row.scheduler)
+        yield [_describe_problem(problem, row.now) for problem in row.problems if problem.reason not in omitted]
 
 
 def _describe_problem(problem: Problem, now: float) -> str:

@@ -116,6 +116,7 @@ class Evidence:
         stuck: whether the observer's own process is blocked by a job that it has abandoned.
         abandoned_in: the live process in which a canceled job runs on without its lease, if one was seen.
         split: whether the job's processes use different stores.
+        split_details: which of them uses which store, and what to do about it.
         elsewhere: whether they all use another store than the observer.
         orphaned: whether its scheduler is running, and every process is known to lack this job.
     """
@@ -130,6 +131,7 @@ class Evidence:
     stuck: bool = False
     abandoned_in: Process | None = None
     split: bool = False
+    split_details: str = ""
     elsewhere: bool = False
     orphaned: bool = False
 
@@ -171,7 +173,8 @@ def forget_advice(name: str, *, retired: bool) -> str:
 
 def _process_problems(evidence: Evidence) -> Iterator[Problem]:
     if evidence.split:
-        yield Problem(Reason.SPLIT, "Its members use different stores, so there may be several leaders (split brain).")
+        text = "Its members use different stores, so there may be several leaders (split brain)."
+        yield Problem(Reason.SPLIT, f"{text} {evidence.split_details}".rstrip())
     if evidence.stuck:
         yield Problem(Reason.STUCK, "This process is blocked by a job that it has abandoned. Restart it.")
     elif evidence.abandoned_in:

@@ -312,9 +312,11 @@ def distinct_stores(peers: Iterable[Peer]) -> set[str]:
     return {peer.store for peer in peers if peer.store}
 
 
-def have_one_url(peers: Iterable[Peer]) -> bool:
-    """Return whether these peers announce the same store URL. Those that announce none are ignored."""
-    return len({peer.store_url for peer in peers if peer.store_url}) == 1
+def have_one_url(peers: Sequence[Peer]) -> bool:
+    """Return whether these peers announce the same URL for all their stores. One user of each store is enough."""
+    with_url = [peer for peer in peers if peer.store_url]
+    is_each_url_known = distinct_stores(with_url) == distinct_stores(peers)
+    return is_each_url_known and len({peer.store_url for peer in with_url}) == 1
 
 
 def disagreements(peers: Sequence[Peer]) -> dict[str, dict[str, list[Peer]]]:

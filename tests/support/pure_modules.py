@@ -62,6 +62,7 @@ PURE = {
         "politics/peers/obstacles.py",
         "politics/peers/peer.py",
         "politics/peers/rivals.py",
+        "politics/peers/splits.py",
         "politics/peers/timing.py",
         "politics/runtime/error_text.py",
         "politics/worker/isolated/timing.py",

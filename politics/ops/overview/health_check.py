@@ -59,9 +59,11 @@ def check_recent_runs(rows: Sequence[Row], within: float) -> tuple[Status, str]:
     for row in rows:
         level, text = _recent_run(row, row.now - within)
         status = Status.UNKNOWN if level is None else Status(level)
-        messages[status].append(f"{row.group}: {text.removesuffix('.')}.")
+        is_split_scheduler = row.scheduler and row.split  # reported once for all its jobs
+        subject = row.scheduler if is_split_scheduler else row.group
+        messages[status].append(f"{subject}: {text.removesuffix('.')}.")
     worst = next(status for status, lines in messages.items() if lines)
-    return worst, " ".join(messages[worst])
+    return worst, " ".join(dict.fromkeys(messages[worst]))
 
 
 def _recent_run(row: Row, earliest: float) -> Recency:

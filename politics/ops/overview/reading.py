@@ -76,6 +76,7 @@ class RowReader:
 def _with_members(row: Row, members: Sequence[Peer], snapshot: PollCache) -> Row:
     """Add the members, and whether they all use another store."""
     our_store = snapshot.identity(members[0].group)
+    row = replace(row, store_identity=our_store)
     their_stores = distinct_stores(members)
     elsewhere = bool(their_stores) and our_store not in their_stores
 

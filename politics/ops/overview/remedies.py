@@ -6,7 +6,7 @@ from politics.health.status import JobKind, LeaseState
 from politics.health.verdict import Problem, Reason, forget_advice
 from politics.ops.overview.row import Row
 from politics.ops.overview.wording import iso_tick
-from politics.peers.peer import have_one_url
+from politics.peers.splits import PREFIX_ADVICE
 
 
 def repair_command(row: Row) -> str:
@@ -28,14 +28,8 @@ def remedy(problem: Problem, row: Row) -> str:
     match problem.reason:
         case Reason.STORE:
             return "Run `politics doctor`."
-        case Reason.SPLIT if have_one_url(row.members or row.processes):
-            return "Their URL leads to a different store on each host. Point them all at one server."
-        case Reason.SPLIT:
-            return "Restart them with the same store URL."
-        case Reason.ELSEWHERE if _has_their_url(row):
-            return "Their URL leads to a different store on this host. Point them and this check at one server."
         case Reason.ELSEWHERE:
-            return "Give them and this check the same store URL."
+            return f"{_join_members(row)} If they belong to another deployment, {PREFIX_ADVICE}."
         case Reason.LEADERLESS | Reason.SHARDS | Reason.LATE:
             return _without_a_run(row)
         case Reason.HANGING:
@@ -45,6 +39,12 @@ def remedy(problem: Problem, row: Row) -> str:
                 return f"Run `politics pause {name}` until the cause is fixed, and then `{command}`."
             return f"Run `politics pause {name}` until the cause is fixed."
     return ""
+
+
+def _join_members(row: Row) -> str:
+    if _has_their_url(row):
+        return "Their URL leads to a different store on this host. Point them and this check at one server."
+    return "Give them and this check the same store URL."
 
 
 def _has_their_url(row: Row) -> bool:

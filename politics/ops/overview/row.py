@@ -11,6 +11,7 @@ from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.health.verdict import Evidence, Problem, Reason, is_unused, verdict, worst_first
 from politics.peers.peer import Peer, distinct_stores, obstacles_of
 from politics.peers.rivals import rivals_among
+from politics.peers.splits import describe_stores, split_remedies
 from politics.worker.history.runs import RunRecord
 
 DAY = 86400.0
@@ -35,6 +36,7 @@ class Row:
             named and the store is unreachable.
         now: the Unix time of the poll.
         store: the store's address, safe to display.
+        store_identity: its identity, to compare with the members'. It is empty in a row without members.
         shards: the leases of a sharded group.
         feed_error: why a feed has ended early.
         members: the group's discovered workers.
@@ -50,6 +52,7 @@ class Row:
     lease: LeaseStatus
     now: float
     store: str = ""
+    store_identity: str = ""
     shards: tuple[LeaseStatus, ...] = ()
     ownership: Ownership | None = None
     items: ItemCounts | None = None
@@ -137,6 +140,14 @@ class Row:
         found = (_obstacle(peer, lease) for lease in self.shards or [self.lease])
         return next(filter(None, found), None)
 
+    @cached_property
+    def _split_details(self) -> str:
+        if not self.split:
+            return ""
+        peers = self.members or self.processes
+        stores = describe_stores(peers, known={self.store_identity: self.store})
+        return f"Stores: {stores}. {split_remedies(peers)}"
+
     def _evidence(self, lease: LeaseStatus) -> Evidence:
         """Return what is known besides the record of `lease`, which is the group's own or a shard's."""
         obstacles = [(peer, _obstacle(peer, lease)) for peer in self.members or self.processes]
@@ -149,6 +160,7 @@ class Row:
             record_error=self.record_error,
             abandoned_in=self.abandoned_in,
             split=self.split,
+            split_details=self._split_details,
             elsewhere=self.elsewhere,
             orphaned=self.orphaned,
         )

@@ -102,3 +102,16 @@ def test_rival_is_remembered_between_its_terms_and_then_forgotten(worker, term):
 def test_split_ends_when_the_rival_is_restarted(worker, term):
     me, rival = worker.hear(term.fence + 1)
     assert rivals_among([me, replace(rival, id="restarted", fence=None)]) == []
+
+
+@pytest.mark.parametrize("is_copy", [True, False], ids=["copy", "other store"])
+def test_split_is_logged_with_the_peers_url_and_both_remedies(worker, term, is_copy, own_log):
+    store = worker.register.identity() if is_copy else "redis:2222"
+    peer = Peer("mailer", "other", "stage", 2, store, term.fence, "redis://stage.example.com")
+    worker.membership.mdns_peers = lambda: [peer]
+    for _ in range(3):
+        worker.membership.update(SimpleNamespace(announce=worker._announce, pace=HEARTBEAT_SECONDS))
+        worker.now += 100 * HEARTBEAT_SECONDS
+    line = next(message for message in own_log.messages if "SPLIT" in message)
+    for expected in ("stage:2", peer.store_url, "one deployment", "prefix=NAME"):
+        assert expected in line
