@@ -19,10 +19,12 @@ import election
 from election import Candidate, LeasePolicy, StoreUnavailable, open_register
 from politics.cli import resign
 from politics.cli.demo.cluster import ENVIRONMENT
+from politics.cli.demo.worker import FileMover
 from politics.cli.status import SHOW_ALL_LIMIT, GroupPoller
 from tests.support import commands, warm
 from tests.support.harness import MakeStage
 from tests.support.overview import leave_locks
+from tests.support.processes import read_proc
 from tests.support.programs.token_worker import now
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, SOON, until
@@ -445,6 +447,24 @@ def test_demo_draws_a_live_table_and_cleans_up_on_ctrl_c(command: Start, workdir
     os.close(ours)
     assert not list(workdir.glob("politics-demo-*"))
     assert "Traceback" not in demo.text
+
+
+@pytest.mark.nightly
+def test_demo_continues_after_its_leader_has_stalled(command: Start) -> None:
+    demo = command("demo")
+    demo.wait_for("Alice runs iteration")
+    (alice,) = (pid for pid in demo.session_pids() if is_worker_without_fast_failover(pid))
+    os.kill(alice, signal.SIGSTOP)
+    stalled = now()
+    until(lambda: now() > stalled + 2 * FileMover.lease_ttl, "the end of her lease")
+    os.kill(alice, signal.SIGCONT)
+    assert demo.wait() == 0, demo.text
+    assert re.findall(r"sending SIG\w+ to (\w+)", demo.text) == ["Alice", "Bob", "Carol"]
+
+
+def is_worker_without_fast_failover(pid: int) -> bool:
+    arguments = read_proc(Path(f"/proc/{pid}/cmdline"))
+    return "demo.worker" in arguments and "--fast-failover" not in arguments
 
 
 def test_demo_runs_to_completion(command: Start, workdir: Path) -> None:
