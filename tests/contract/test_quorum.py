@@ -18,9 +18,10 @@ from election.register import Register, Swap
 from election.stores import idle_connection
 from election.stores.memcached import protocol
 from election.stores.memcached.protocol import gets, parse_items
+from election.stores.quorum import parallel
 from election.stores.quorum import register as quorum
 from election.stores.quorum.cells import Ballot, Snapshot, decode
-from election.stores.quorum.parallel import end_of_round, key_prefix
+from election.stores.quorum.parallel import STRAGGLER_WAIT_SECONDS, end_of_round, key_prefix
 from election.stores.quorum.rules import Version, is_consistent
 from politics.ops.doctor import probe
 from politics.ops.doctor.quorums import check_quorum
@@ -35,10 +36,14 @@ Client = quorum.QuorumRegister
 
 
 class Cluster:
-    """Three dedicated memcached servers, in the quorum's order, and their clients."""
+    """Three dedicated memcached servers, in the quorum's order, and their clients.
 
-    def __init__(self, stack: contextlib.ExitStack) -> None:
+    The clients wait for every running server, so that a write has reached them all before the test injects a fault.
+    """
+
+    def __init__(self, stack: contextlib.ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
         self._stack = stack
+        self._monkeypatch = monkeypatch
         made = [stack.enter_context(Memcached("-m", "8", "-o", "no_lru_maintainer,no_lru_crawler")) for _ in range(3)]
         self.servers = sorted(made, key=lambda server: server.port)
         self.url = f"quorum+memcached://{','.join(server.address for server in made)}"
@@ -48,6 +53,16 @@ class Cluster:
         made = open_register(self.url + options)
         assert isinstance(made, Client)
         return self._stack.enter_context(contextlib.closing(made))
+
+    def allow_stragglers(self) -> None:
+        """From now on, let the clients continue without a slow server, as they do in production."""
+        self._monkeypatch.setattr(parallel, "STRAGGLER_WAIT_SECONDS", STRAGGLER_WAIT_SECONDS)
+
+    def freeze(self, *places: int) -> None:
+        """Freeze these servers, and stop waiting for them."""
+        self.allow_stragglers()
+        for place in places:
+            self.servers[place].freeze()
 
     def counts(self, what: str) -> list[int]:
         """Return this counter from each running server."""
@@ -64,9 +79,9 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
+def cluster(no_stragglers: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     with contextlib.ExitStack() as stack:
-        yield Cluster(stack)
+        yield Cluster(stack, monkeypatch)
 
 
 def write(register: Client, name: str, data: bytes) -> Version:
@@ -187,7 +202,7 @@ def test_server_that_lost_the_cell_does_not_count_towards_a_majority(cluster: Cl
     register = cluster.client()
     write(register, "a", b"kept")
     cluster.servers[0].restart()
-    cluster.servers[1].freeze()
+    cluster.freeze(1)
     other = cluster.client("?timeout=0.2")
     # Too many servers failed together. Assumption A2 of the proof allows a loss here, but never a stale value.
     assert read_data(other, "a") is None
@@ -198,7 +213,7 @@ def test_server_that_lost_the_cell_does_not_count_towards_a_majority(cluster: Cl
 def test_one_frozen_server_fails_no_call_and_is_disconnected(cluster: Cluster) -> None:
     register = cluster.client("?timeout=3")
     version: Version | None = write(register, "a", b"0")
-    cluster.servers[2].freeze()
+    cluster.freeze(2)
     link = register._process.get().links.members[2]
 
     def renew_until_timeout() -> bool:
@@ -221,8 +236,7 @@ def test_one_frozen_server_fails_no_call_and_is_disconnected(cluster: Cluster) -
 def test_errors_name_both_frozen_servers(cluster: Cluster) -> None:
     register = cluster.client("?timeout=0.1")
     version = retry_until_available(lambda: write(register, "a", b"0"))
-    for server in cluster.servers[1:]:
-        server.freeze()
+    cluster.freeze(1, 2)
     calls: list[Callable[[], object]] = [lambda: register.version("a"), lambda: register.swap("a", b"1", version)]
     for call in calls:
         with pytest.raises(StoreUnavailable, match="timed out") as raised:
@@ -254,6 +268,7 @@ def test_every_call_fails_without_a_majority(cluster: Cluster) -> None:
 @pytest.mark.parametrize("delay", [0.0, quorum.REPAIR_TIMEOUT_SECONDS], ids=["prompt", "responses outstanding"])
 def test_idle_disconnects_fail_no_call(delay: float, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idle_connection, "IDLE_CHECK_SECONDS", -1.0)
+    cluster.allow_stragglers()
     with contextlib.ExitStack() as stack:
         proxies = [stack.enter_context(Proxy(server.port)) for server in cluster.servers]
         listed = ",".join(f"127.0.0.1:{proxy.port}" for proxy in proxies)
@@ -412,6 +427,7 @@ def test_garbage_on_one_server_is_repaired(cluster: Cluster, garbage: bytes) -> 
 
 
 def test_concurrent_swaps_have_at_most_one_winner(cluster: Cluster) -> None:
+    cluster.allow_stragglers()
     clients = [cluster.client() for _ in range(4)]
     write(clients[0], "a", b"begin")
     for turn in range(20):
@@ -444,7 +460,7 @@ def test_late_response_is_matched_to_its_request(cluster: Cluster) -> None:
     register = cluster.client("?timeout=5")
     version = write(register, "a", b"0")
     written = cluster.counts("cas_hits")
-    cluster.servers[0].freeze()
+    cluster.freeze(0)
     version = register.swap("a", b"1", version)
     cluster.servers[0].thaw()
     until(lambda: _arrived(register), "the late answer")
@@ -462,6 +478,7 @@ def _arrived(register: Client) -> bool:
 
 
 def test_busy_readers_do_not_fail_prompt_renewals(cluster: Cluster) -> None:
+    cluster.allow_stragglers()
     leader, stop, seen = cluster.client(), threading.Event(), list[bytes]()
     version, following, slow = write(leader, "a", b"0"), None, False
 
@@ -536,6 +553,7 @@ def test_invalid_server_list_is_rejected(listed: str, keyword: str) -> None:
 
 @pytest.mark.parametrize("name", ["nobody.invalid", "a..b", "x" * 64])
 def test_unresolvable_host_counts_as_down(cluster: Cluster, name: str) -> None:
+    cluster.allow_stragglers()  # the resolver may be slow
     listed = ",".join([*(server.address for server in cluster.servers[:2]), f"{name}:11211"])
     with client(f"quorum+memcached://{listed}") as register:
         assert register.swap("a", b"0", None) is not None
@@ -573,8 +591,7 @@ def test_ctrl_c_leaves_no_stale_response(cluster: Cluster) -> None:
     register = cluster.client("?timeout=30")
     write(register, "a", b"kept")
     links = register._process.get().links.members
-    for server in cluster.servers[1:]:
-        server.freeze()
+    cluster.freeze(1, 2)
 
     def interrupt() -> None:
         until(lambda: len(links[1].pending) == len(links[2].pending) == 1, "pending requests")
@@ -624,7 +641,7 @@ def test_response_received_between_calls_is_not_a_timeout(cluster: Cluster) -> N
     write(register, "a", b"kept")
     link = register._process.get().links.members[0]
     number = link.number
-    cluster.servers[0].freeze()
+    cluster.freeze(0)
     version = register.swap("a", b"later", register.version("a"))
     assert version is not None
     asked = time.monotonic()
@@ -636,7 +653,7 @@ def test_response_received_between_calls_is_not_a_timeout(cluster: Cluster) -> N
     assert not link.error
 
 
-@pytest.mark.usefixtures("listed", "no_stragglers")
+@pytest.mark.usefixtures("listed")
 def test_index_survives_a_minority_loss_and_refills_after_a_total_one(cluster: Cluster) -> None:
     one, other = cluster.client(), cluster.client()
     assert other.names() == []

@@ -9,6 +9,7 @@ import pytest
 
 from election import open_register
 from election.stores.quorum import QuorumRegister
+from election.stores.quorum.cells import Snapshot
 from politics.ops.doctor import checks
 from tests.support.commands import politics
 from tests.support.harness import SLACK, MakeStage
@@ -62,7 +63,7 @@ def wait_until_in_sync(url: str, name: str) -> None:
     """Wait until every server has the cell and knows the others. Until then, the quorum tolerates no failure."""
 
     def in_sync() -> bool:
-        cells = [getattr(snapshot, "cell", None) for snapshot in register.snapshots(name)]
+        cells = [snapshot.cell if isinstance(snapshot, Snapshot) else None for snapshot in register.snapshots(name)]
         return all(cells) and all(cell.seen == tuple(peer.incarnation for peer in cells) for cell in cells)
 
     with contextlib.closing(open_register(url)) as register:
@@ -91,6 +92,7 @@ def test_status_reads_the_quorum_and_doctor_names_the_dead_server(
     stage = make_stage(url, lease_ttl=TTL)
     stage.start(1)
     stage.elected()
+    wait_until_in_sync(url, stage.options["group"])
     ended = politics("status", stage.options["group"], "--store", url, "--json")
     assert json.loads(ended.out)[0]["state"] == "led"
     three[1].stop()
