@@ -469,9 +469,9 @@ def test_ctrl_c_around_the_writers_turn_releases_everything(
 
     def interrupt(self: object, *terms: LeaseTerm, **options: object) -> None:
         original(self, *terms, **options)
-        name = getattr(self, "name", "") or terms[0].name
-        if name == "x/next" and not interrupted:
-            interrupted.append(name)
+        term = self if isinstance(self, LeaseTerm) else terms[0]
+        if term.name == "x/next" and not interrupted:
+            interrupted.append(term.name)
             raise KeyboardInterrupt
 
     reading = catalogue.read.acquire()
