@@ -1,5 +1,6 @@
 """Which announcements nudge a standby to poll the store, with a manual clock and no network."""
 
+import math
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -12,7 +13,7 @@ from election.stores.memory import MemoryRegister
 from politics import Peer
 from politics.peers import membership
 from politics.peers.directory import PeerDirectory
-from politics.peers.membership import MIN_NUDGE_SECONDS, Membership
+from politics.peers.membership import IDENTITY_RETRY_SECONDS, MIN_NUDGE_SECONDS, Membership
 from politics.peers.peer import DISCOVERY_SECONDS, DiscoveredPeers
 
 LEADER = Peer("pork", "a1", "alice", 17, "memory:1", fence=5)
@@ -144,6 +145,27 @@ def test_new_member_polls_again_after_discovery(clock: list[float]) -> None:
     update(standby)
     update(standby)
     assert standby.nudges == 1
+
+
+def test_member_wakes_up_to_recheck_its_store_once_a_peer_names_another(clock: list[float]) -> None:
+    """The store may have restarted. Until the recheck, observers would take that for a split."""
+    standby = Standby()
+    standby.membership._joined = standby.directory
+    update(standby)
+    clock[0] += DISCOVERY_SECONDS
+    standby.membership._update_identity()
+    checked_at = clock[0]
+    update(standby)
+    assert standby.membership.due == math.inf
+
+    clock[0] += IDENTITY_RETRY_SECONDS / 2
+    standby.directory.mdns_peers.update_peer("peer-a1", Peer("pork", "a1", "alice", 17, "memory:restarted"))
+    update(standby)
+    assert standby.membership.due == checked_at + IDENTITY_RETRY_SECONDS
+
+    clock[0] = standby.membership.due
+    update(standby)
+    assert (standby.membership.checked_at, standby.membership.due) == (clock[0], math.inf)
 
 
 def update(standby: Standby) -> Any:
