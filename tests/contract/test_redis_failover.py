@@ -160,6 +160,7 @@ def test_documented_acl_suffices_and_wait_is_required(master: ReplicatedRedis) -
     assert "+wait" in permanent_error(url)
 
 
+@pytest.mark.real_time(reason="after a pause of 2 s, a Sentinel enters TILT mode and starts no failover for 30 s")
 def test_sentinel_failover_elects_a_leader_on_the_new_master(master: ReplicatedRedis) -> None:
     quick = "sentinel down-after-milliseconds mymaster 500", "sentinel failover-timeout mymaster 2000"
     known = [f"sentinel known-replica mymaster 127.0.0.1 {replica.port}" for replica in master.replicas]

@@ -34,8 +34,15 @@ def test_one_url_with_a_store_on_each_host_is_a_split(store: str) -> None:
     assert not wrong, wrong
 
 
+def case(situation: str, store: str) -> object:
+    if situation == "failover":
+        reason = "after a pause of 2 s, a Sentinel enters TILT mode and starts no failover for 30 s"
+        return pytest.param(situation, store, marks=pytest.mark.real_time(reason=reason))
+    return pytest.param(situation, store)
+
+
 @pytest.mark.nightly
-@pytest.mark.parametrize(("situation", "store"), [(row, store) for row, stores in TABLE.items() for store in stores])
+@pytest.mark.parametrize(("situation", "store"), [case(row, store) for row in TABLE for store in TABLE[row]])
 def test_operator_sees_what_has_happened(situation: str, store: str) -> None:
     wrong = mismatches(situation, store)
     assert not wrong, wrong

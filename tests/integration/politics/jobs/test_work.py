@@ -135,6 +135,7 @@ export.later()
 """
 
 
+@pytest.mark.real_time(reason="the command has 2 s between SIGTERM and SIGKILL")
 def test_command_of_an_abandoned_job_can_clean_up(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(EXPORTER)
     busy = tmp_path / "busy"
