@@ -10,7 +10,7 @@ from election.witness import WITNESS_CELL
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.redis import RedisServer, ReplicatedRedis
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 pytestmark = pytest.mark.xdist_group("witness")
 
@@ -29,8 +29,8 @@ def lock(register: Register, name: str, policy: LeasePolicy = POLICY) -> LockCan
     return LockCandidate(register, name, policy, renew_with=lambda *_: None)
 
 
-def take(register: Register, name: str) -> LeaseTerm:
-    term: LeaseTerm = until(lock(register, name).attempt)
+def take(register: Register, name: str, policy: LeasePolicy = POLICY) -> LeaseTerm:
+    term: LeaseTerm = until(lock(register, name, policy).attempt)
     return term
 
 
@@ -60,19 +60,20 @@ def test_each_prefix_has_its_own_witness(opened: Opened) -> None:
 
 
 def test_restored_witness_is_void_and_a_new_one_frees_only_open_records(server: Server, opened: Opened) -> None:
+    policy = LeasePolicy(STEADY_TTL)  # a stall within one attempt must not count as the whole wait
     old = opened(server.url)
-    with Candidate(old, "open", POLICY).campaign():
+    with Candidate(old, "open", policy).campaign():
         pass
-    take(old, "held")
+    take(old, "held", policy)
     backup = save(old, "open", "held", WITNESS_CELL)
     server.stop()
     server.start()
     for name, data in backup.items():
         opened(server.url).swap(name, data, None)
-    assert not any(skips_the_wait(lock(opened(server.url), name)) for name in ("open", "held", "new"))
-    take(opened(server.url), "other")
-    assert skips_the_wait(lock(opened(server.url), "open"))
-    assert not skips_the_wait(lock(opened(server.url), "held"))
+    assert not any(skips_the_wait(lock(opened(server.url), name, policy)) for name in ("open", "held", "new"))
+    take(opened(server.url), "other", policy)
+    assert skips_the_wait(lock(opened(server.url), "open", policy))
+    assert not skips_the_wait(lock(opened(server.url), "held", policy))
 
 
 @pytest.mark.parametrize("command", ["FLUSHDB", "CONFIG RESETSTAT"])

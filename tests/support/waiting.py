@@ -13,6 +13,9 @@ DEADLINE = float(os.environ.get("TEST_DEADLINE", "60"))
 SOON = 10.0
 """Seconds within which a busy host completes a non-blocking operation. Any timeout that it could mask is longer."""
 
+STEADY_TTL = 5.0
+"""Seconds of a lease that a test can wait out, but that outlasts a 2 s stall just before its renewal."""
+
 T = TypeVar("T")
 
 

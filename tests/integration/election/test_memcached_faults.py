@@ -8,11 +8,9 @@ import pytest
 from tests.support.harness import SLACK, MakeStage
 from tests.support.programs.token_worker import now
 from tests.support.servers.memcached import Memcached
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 pytestmark = pytest.mark.entry_point
-
-TTL = 2.5
 
 
 def restart(server: Memcached) -> None:
@@ -31,7 +29,8 @@ def evict(server: Memcached) -> None:
 def test_record_loss_keeps_a_live_leader_and_replaces_a_dead_one(
     own_memcached: Memcached, make_stage: MakeStage, lose: Callable[[Memcached], None]
 ) -> None:
-    stage = make_stage(f"{own_memcached.url}?timeout=5", group="pork", lease_ttl=TTL)
+    own_memcached.backdate_first_use()
+    stage = make_stage(f"{own_memcached.url}?timeout=5", group="pork", lease_ttl=STEADY_TTL)
     stage.start(3)
     leader, election = stage.elected()
     stage.wait("effect", who=leader.name)
@@ -39,7 +38,7 @@ def test_record_loss_keeps_a_live_leader_and_replaces_a_dead_one(
     lost = now()
     lose(own_memcached)
     # Longer than any lease that was there before.
-    stage.wait("effect", after=lost + 1.5 * TTL)
+    stage.wait("effect", after=lost + 1.25 * STEADY_TTL)
     assert [event["fence"] for event in stage.events("elected")] == [election["fence"]]
     after = stage.record()
     assert (after.holder, after.fence) == (before.holder, before.fence)

@@ -18,7 +18,7 @@ import pytest
 from politics import LeadershipLost, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
 from politics.runtime import event_loop
 from politics.runtime.daemon import Daemon
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 OPTIONS: dict[str, Any] = {"lease_ttl": 0.5, "announce": False}
 
@@ -223,10 +223,10 @@ def test_blocked_loop_is_logged_and_keeps_the_lease(
     async def wait(_term: Term) -> None:
         other.set()
 
-    with jobs(old_store, block, wait, lease_ttl=2.5):
+    with jobs(old_store, block, wait, lease_ttl=STEADY_TTL):
         until(lambda: "blocks the event loop in " + __file__ in caplog.text)
         begun = time.monotonic()
-        until(lambda: time.monotonic() > begun + 3.0, "more than a lease")
+        until(lambda: time.monotonic() > begun + STEADY_TTL + 0.5, "more than a lease")
         other.clear()
         release.set()
         until(other.is_set)

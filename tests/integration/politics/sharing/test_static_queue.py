@@ -14,7 +14,7 @@ from tests.support.commands import politics
 from tests.support.harness import Event, MakeStage, Process, Stage
 from tests.support.programs.bucket_worker import Sharer
 from tests.support.servers.memcached import Memcached
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 pytestmark = pytest.mark.nightly
 
@@ -47,8 +47,8 @@ def count(stage: Stage, event: str, slot: int) -> Counter[int]:
 
 
 def test_all_buckets_finish_and_only_those_of_killed_workers_repeat(share: Share, old_memcached: Memcached) -> None:
-    until(lambda: int(old_memcached.stats()["uptime"]) > 7, "a store old enough to rule out an earlier leader")
-    stage = share(old_memcached.url, iteration_length=0.8, sticky=True, lease_ttl=2.0)
+    until(lambda: int(old_memcached.stats()["uptime"]) > STEADY_TTL + 5, "a store that rules out an earlier leader")
+    stage = share(old_memcached.url, iteration_length=0.8, sticky=True, lease_ttl=STEADY_TTL)
     stage.start(4)
     leader, _ = stage.elected()
     until(lambda: any(each["slot"] > 1 for each in stage.events("done")))  # a busy host may skip iteration 2
@@ -64,13 +64,11 @@ def test_all_buckets_finish_and_only_those_of_killed_workers_repeat(share: Share
 
 
 def test_paused_worker_loses_its_bucket_and_notices_on_resume(share: Share, old_memcached: Memcached) -> None:
-    stage = share(old_memcached.url, seconds=1.5, lease_ttl=1.0, buckets=4, iteration_length=1.0)
+    stage = share(old_memcached.url, seconds=3600.0, lease_ttl=STEADY_TTL, buckets=1, leader_works=False)
     stage.start(3)
-    leader, _ = stage.elected()
-    sleeper = next(process for process in stage.processes.values() if process is not leader)
-    stage.wait("bucket", who=sleeper.name)
+    lost = stage.wait("bucket")
+    sleeper = stage.processes[lost["who"]]
     asleep = sleeper.send(signal.SIGSTOP)
-    lost = stage.events("bucket", who=sleeper.name)[-1]
     again = stage.wait("bucket", after=asleep, slot=lost["slot"], bucket=lost["bucket"])
     assert again["takeover"]
     sleeper.send(signal.SIGCONT)
@@ -142,7 +140,7 @@ def test_status_shows_bucket_holders_and_progress(share: Share, old_store: str) 
 def test_worker_with_another_bucket_count_gets_none(
     share: Share, old_store: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    stage = share(old_store, seconds=0.0, lease_ttl=1.0, iteration_length=0.2, sticky=True)
+    stage = share(old_store, seconds=0.0, iteration_length=0.2, sticky=True)
     first = stage.thread(kind=Sharer, buckets=2)
     stage.wait("done", who=first.name)
     other = stage.thread(kind=Sharer, buckets=3)
