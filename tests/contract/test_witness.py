@@ -1,5 +1,6 @@
 """The witness: a new process takes a free lock at once, but never one whose holder may be active."""
 
+import contextlib
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -7,14 +8,16 @@ import pytest
 from election import Candidate, LeasePolicy, LeaseTerm, Register
 from election.locks.shared_lease import LockCandidate
 from election.witness import WITNESS_CELL
+from tests.support.registers import client
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.redis import RedisServer, ReplicatedRedis
-from tests.support.waiting import STEADY_TTL, until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.xdist_group("witness")
 
-POLICY = LeasePolicy(0.3)
+POLICY = LeasePolicy(3.0)
+"""Long enough that a stall of 2 s within one attempt does not count as the whole wait."""
 Opened = Callable[[str], Register]
 Server = RedisServer | PostgreSQLServer
 
@@ -25,12 +28,19 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
         yield started
 
 
+@pytest.fixture
+def opened() -> Iterator[Opened]:
+    """Like the shared fixture, but with a timeout that outlasts a stall. These servers' URLs have none."""
+    with contextlib.ExitStack() as stack:
+        yield lambda url: stack.enter_context(client(url))
+
+
 def lock(register: Register, name: str, policy: LeasePolicy = POLICY) -> LockCandidate:
     return LockCandidate(register, name, policy, renew_with=lambda *_: None)
 
 
-def take(register: Register, name: str, policy: LeasePolicy = POLICY) -> LeaseTerm:
-    term: LeaseTerm = until(lock(register, name, policy).attempt)
+def take(register: Register, name: str) -> LeaseTerm:
+    term: LeaseTerm = until(lock(register, name).attempt)
     return term
 
 
@@ -60,20 +70,19 @@ def test_each_prefix_has_its_own_witness(opened: Opened) -> None:
 
 
 def test_restored_witness_is_void_and_a_new_one_frees_only_open_records(server: Server, opened: Opened) -> None:
-    policy = LeasePolicy(STEADY_TTL)  # a stall within one attempt must not count as the whole wait
     old = opened(server.url)
-    with Candidate(old, "open", policy).campaign():
+    with Candidate(old, "open", POLICY).campaign():
         pass
-    take(old, "held", policy)
+    take(old, "held")
     backup = save(old, "open", "held", WITNESS_CELL)
     server.stop()
     server.start()
     for name, data in backup.items():
         opened(server.url).swap(name, data, None)
-    assert not any(skips_the_wait(lock(opened(server.url), name, policy)) for name in ("open", "held", "new"))
-    take(opened(server.url), "other", policy)
-    assert skips_the_wait(lock(opened(server.url), "open", policy))
-    assert not skips_the_wait(lock(opened(server.url), "held", policy))
+    assert not any(skips_the_wait(lock(opened(server.url), name)) for name in ("open", "held", "new"))
+    take(opened(server.url), "other")
+    assert skips_the_wait(lock(opened(server.url), "open"))
+    assert not skips_the_wait(lock(opened(server.url), "held"))
 
 
 @pytest.mark.parametrize("command", ["FLUSHDB", "CONFIG RESETSTAT"])
