@@ -29,7 +29,9 @@ def check_leadership(term: LeaderTerm | None, hostname: bool | str, url: str | N
     if term is not None:
         if not isinstance(term, LeaderTerm):
             raise TypeError(f"term= must be a term, such as the argument of on_elected(), not {term!r:.100}")
-        term.check()
+        # A worker warns if its job catches the error of `check`, but this call is not the job's.
+        check = getattr(term, "_check_for_library", term.check)
+        check()
 
 
 def when_lost(term: LeaderTerm, callback: Callable[[], object]) -> Callable[[], None]:

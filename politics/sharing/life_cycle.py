@@ -34,6 +34,7 @@ from politics.worker.cron.schedule import Zone, find_zone, to_datetime, zone_nam
 from politics.worker.executor import Work, WorkExecutor, is_done
 from politics.worker.iteration import RunResult, write_metadata
 from politics.worker.slots import MAX_ERROR_BYTES
+from politics.worker.swallowed_stops import warn_if_stop_was_swallowed
 from politics.worker.term import Term
 from politics.worker.yielding import Health, failure_backoff, should_yield
 
@@ -267,6 +268,7 @@ class SharedLifeCycle(TokenLifeCycle):
         done = is_done(outcome.ending, retry, reruns_left=not term.takeover)
         plan = "" if done else "it will be reassigned"
         self._bucket_executor.report_end(term, outcome, done=done, plan=plan)
+        warn_if_stop_was_swallowed(self.group, term, outcome, reruns=self._bucket_worker.on_failover == "rerun")
         if outcome.ending is Ending.ABANDONED:  # the first call has handled the leader's side
             return RunResult(done)
         if outcome.is_failure:

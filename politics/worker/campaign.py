@@ -140,6 +140,7 @@ class TokenLifeCycle(LeaseLifeCycle):
             retry=retry,
             limit=limit,
             rng=rng,
+            rerun=worker.on_failover == "rerun",
             explain_overrun=self._explain_overrun,
         )
 

@@ -20,10 +20,11 @@ from politics.runtime.error_text import shorten
 from politics.runtime.outcome import Ending, Outcome, TimeLimitExceeded
 from politics.runtime.time_limits import Limits
 from politics.worker.abandoned import mark_ended, mark_still_running
-from politics.worker.agenda import CANCEL, COMMAND_CHECK_SECONDS, Agenda, Assignment, SkippedWork
+from politics.worker.agenda import CANCEL, COMMAND_CHECK_SECONDS, PAUSED, Agenda, Assignment, SkippedWork
 from politics.worker.attempts import MAX_CRASHES, Retry, explain_mismatch
 from politics.worker.executor import WorkExecutor, is_done
 from politics.worker.slots import Cause, error_bytes
+from politics.worker.swallowed_stops import warn_if_stop_was_swallowed
 from politics.worker.term import Term
 from politics.worker.triggers import cancels
 
@@ -71,6 +72,7 @@ class IterationRunner:
         retry: whether a job that fails is rerun without limit, or the policy for bounded retries.
         limit: the job's time limit in seconds, or None.
         rng: returns a random number in [0, 1), for retry jitter.
+        rerun: whether an interrupted iteration runs again. Only a warning needs it: the agenda decides.
         explain_overrun: turns the job's current line into the end of the warning about a slow iteration.
     """
 
@@ -83,6 +85,7 @@ class IterationRunner:
         retry: bool | Retry,
         limit: float | None,
         rng: Callable[[], float],
+        rerun: bool = True,
         explain_overrun: Callable[[str], str] = lambda where: where,
     ) -> None:
         self._executor = executor
@@ -92,6 +95,7 @@ class IterationRunner:
         self._retry = retry
         self._limit = limit
         self._rng = rng
+        self._rerun = rerun
         self._explain_overrun = explain_overrun
         self._last_result = RunResult(done=False)
         """What `_finish` last decided. It needs that again when an abandoned job finally returns."""
@@ -156,6 +160,8 @@ class IterationRunner:
         # 2. Emit the event and log the end.
         runs_again = not done or (to_record is not None and to_record.retry_pending)
         self._executor.report_end(term, outcome, done=done, plan=plan, attempt=term.attempt, final=not runs_again)
+        is_paused = bool(lease.orders.get(PAUSED))
+        warn_if_stop_was_swallowed(self._group, term, outcome, reruns=self._rerun and not is_paused)
         # 3. If a canceled job has not stopped, say so in the record first, or `politics cancel` would report that it
         # has. That order needs a write to carry it, so the unchanged `assignment` is recorded once more.
         if outcome.still_running and outcome.ending is Ending.CANCELED:

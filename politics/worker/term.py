@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Any, Protocol
 
 from election.clock import LostEvent
+from election.errors import LeadershipLost
 from politics.worker.agenda import Assignment
 
 
@@ -35,6 +36,9 @@ class Term:
             term.check()
             charge(invoice, fence=term.fence)
     """
+
+    _stop_message = ""
+    """The message with which `check` has raised to the job, if it has. See `swallowed_stops.py`."""
 
     def __init__(self, lease: TermSource, assignment: Assignment) -> None:
         self._lease = lease
@@ -112,6 +116,14 @@ class Term:
             LeadershipLost: the lease may have expired, or the worker is stopping. Let it propagate, so that the
                 iteration counts as interrupted and the next leader knows.
         """
+        try:
+            self._lease.check()
+        except LeadershipLost as stop:
+            self._stop_message = str(stop)
+            raise
+
+    def _check_for_library(self) -> None:
+        """Like `check`, but it does not count as the job's own call."""
         self._lease.check()
 
     def __repr__(self) -> str:
