@@ -37,27 +37,35 @@ _TIMEDELTA_UNITS = ("weeks", "days", "hours", "minutes", "seconds", "millisecond
 _CRON_FIELDS = {"second", "minute", "hour", "day", "month", "day_of_week"}
 
 
-def warn_of_familiar_attributes(worker: object, base: type, settings: Collection[str]) -> None:
+def warn_of_familiar_attributes(
+    worker: object, base: type, settings: Collection[str], is_cron: Callable[[object], bool] | None = None
+) -> None:
     """Warn about a class attribute such as `cron`, unless the class uses it or also sets the real setting.
 
     Args:
         worker: an instance of the application's class.
         base: the library class.
         settings: the names of the settings that `base` has.
+        is_cron: recognizes a cron expression under any name. Only for a `base` that has the setting `schedule`.
     """
     cls = type(worker)
     defined: dict[str, object] = {}
     for owner in reversed(cls.__mro__):
         if owner not in base.__mro__:
             defined.update(vars(owner))
-    for name, setting in SETTING_FOR.items():
+    configured = defined.keys() | vars(worker).keys()
+    setting_for = dict(SETTING_FOR)
+    if is_cron and configured.isdisjoint({"schedule", "iteration_length"}):
+        for name, value in defined.items():
+            if not name.startswith("_") and name not in settings and is_cron(value):
+                setting_for[name] = "schedule"
+    for name, setting in setting_for.items():
         value = defined.get(name)
         is_data = value is not None and not hasattr(value, "__get__")
-        has_setting = setting in defined or setting in vars(worker)
-        if not is_data or has_setting or uses_attribute(cls, name):
+        if not is_data or setting in configured or uses_attribute(cls, name):
             continue
         if setting in settings:
-            warn_ignored(worker, name, f"the setting is {_spelling(name)}")
+            warn_ignored(worker, name, f"the setting is {_spelling(setting)}")
         else:
             warn_ignored(worker, name, f"{base.__name__} has no such setting")
 
@@ -76,7 +84,7 @@ def advise_on_keywords(keywords: Mapping[str, object], known: Collection[str]) -
         return "Only TokenWorker and Scheduler support isolate_runs"
     for name in unknown:
         if SETTING_FOR.get(name) in known:
-            return f"Instead of {name}, write {_spelling(name)}"
+            return f"Instead of {name}, write {_spelling(SETTING_FOR[name])}"
     return ""
 
 
@@ -102,8 +110,7 @@ class OtherVerb(MissingMethod):
         super().__init__(f"Call {right}(), which blocks, or start()")
 
 
-def _spelling(name: str) -> str:
-    setting = SETTING_FOR[name]
+def _spelling(setting: str) -> str:
     if setting == "on_error":
         return "on_error=Retry(retries=3, backoff=60)"
     return setting

@@ -34,7 +34,9 @@ _GENERATORS = (
 )
 
 
-def check_misspellings(worker: object, base: type, methods: Sequence[str] = METHODS) -> None:
+def check_misspellings(
+    worker: object, base: type, methods: Sequence[str] = METHODS, *, is_cron: Callable[[object], bool] | None = None
+) -> None:
     """Reject a class attribute that is spelled almost like a setting or method, and would be ignored.
 
     Names that start with `_` are accepted. A near miss is also accepted if the same class or a subclass sets the
@@ -45,6 +47,7 @@ def check_misspellings(worker: object, base: type, methods: Sequence[str] = METH
         worker: an instance of the application's class.
         base: the library class, which has all the methods and annotates all the settings.
         methods: the methods that may be overridden.
+        is_cron: as for `warn_of_familiar_attributes`.
 
     Raises:
         BadPolicy: an attribute is misspelled.
@@ -53,7 +56,7 @@ def check_misspellings(worker: object, base: type, methods: Sequence[str] = METH
     annotated = [name for owner in base.__mro__ for name in inspect.get_annotations(owner)]
     settings = [name for name in annotated if not name.startswith("_")]
     warn_of_shadowed_settings(cls, base, settings)
-    warn_of_familiar_attributes(worker, base, settings)
+    warn_of_familiar_attributes(worker, base, settings, is_cron)
     defined: set[str] = set()
     application_classes = cls.__mro__[: cls.__mro__.index(base)]
     for owner in application_classes:
