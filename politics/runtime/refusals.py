@@ -15,8 +15,11 @@ the application may take it for stopped and set it up again, and cannot know whe
 5. Any other recovered worker is simply running, except that the next `start` does nothing instead of raising.
 """
 
+import functools
 import logging
 import weakref
+from dataclasses import replace
+from typing import Any
 
 from politics.runtime.life_cycle import LifeCycle, WorkerSetup, started_life_cycles, stop_life_cycles
 
@@ -69,7 +72,25 @@ def needs_restart(previous: LifeCycle, setup: WorkerSetup, *, unattended: bool) 
         return False
     if not unattended:  # `process` has to wait for a life cycle of its own
         return True
-    return setup != previous.setup
+    if previous.setup is None or not _is_equal(setup.work, previous.setup.work):
+        return True
+    return replace(setup, work=None) != replace(previous.setup, work=None)
+
+
+def _is_equal(new: Any, old: Any) -> bool:
+    """Return whether two jobs, or two of their arguments, are certainly equal. Partials are compared by their parts."""
+    if new is old:
+        return True
+    if type(new) is type(old) is functools.partial:
+        if len(new.args) != len(old.args) or new.keywords.keys() != old.keywords.keys():
+            return False
+        keywords = [(new.keywords[name], old.keywords[name]) for name in new.keywords]
+        pairs = [(new.func, old.func), *zip(new.args, old.args, strict=True), *keywords]
+        return all(_is_equal(*pair) for pair in pairs)
+    try:
+        return (new == old) is True  # an array or a query returns something else
+    except Exception:  # noqa: BLE001 - the application's `__eq__`
+        return False
 
 
 def prepare_start(previous: LifeCycle | None, subject: object, *, unattended: bool) -> LifeCycle | None:

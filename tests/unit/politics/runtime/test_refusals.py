@@ -6,6 +6,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import pytest
@@ -388,3 +389,48 @@ def test_restart_succeeds_although_the_old_job_outlasts_its_grace() -> None:
     finally:
         old_may_end.set()
         worker.stop(grace=60)
+
+
+class Elementwise:
+    """Compares like an array of one element."""
+
+    def __eq__(self, other: object) -> Any:
+        return [True]
+
+
+class Incomparable:
+    def __eq__(self, other: object) -> bool:
+        raise ValueError("ambiguous")
+
+
+SHARED = Incomparable()
+
+
+def export(*arguments: Any, **_options: object) -> None:
+    arguments[-1].lost.wait()
+
+
+@pytest.mark.parametrize(
+    ("make_job", "restarts"),
+    [
+        (lambda _: partial(export, "de", columns=["name"]), False),
+        (lambda _: partial(export, partial(print, "de"), rows=SHARED), False),
+        (lambda number: partial(export, number), True),
+        (lambda number: partial(export, *["de"] * number), True),
+        (lambda number: partial(export, limit=number), True),
+        (lambda number: partial(export, **{f"option{number}": 1}), True),
+        (lambda _: partial(lambda term: export(term)), True),
+        (lambda _: partial(export, Elementwise()), True),
+        (lambda _: partial(export, rows=Incomparable()), True),
+    ],
+)
+def test_recovered_worker_is_restarted_unless_its_partial_is_equal(
+    test: Rehearsal, login: Login, make_job: Any, restarts: bool
+) -> None:
+    terms = list[Term]()
+    worker = TokenWorker(group="shop")
+    worker.on_elected = terms.append  # type: ignore[method-assign, assignment]
+    worker.start(make_job(1))
+    recover(test, login, worker)
+    worker.start(make_job(2))
+    assert terms[0].lost.is_set() is restarts
