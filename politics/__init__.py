@@ -30,7 +30,7 @@ if TYPE_CHECKING:
         ServiceOnLoan,
         ServiceTaken,
     )
-    from discovery.remote import AsyncProxy
+    from discovery.remote import AsyncProxy, by_value
     from election import (
         BadPolicy,
         BadStoreURL,
@@ -99,6 +99,7 @@ __all__ = [
     "StoreUnavailable",
     "Term",
     "TokenWorker",
+    "by_value",
     "exclusive",
     "feed",
     "items",
@@ -144,6 +145,7 @@ _HOMES = {
     "StoreUnavailable": "election",
     "Term": "politics.worker.term",
     "TokenWorker": "politics.worker.token_worker",
+    "by_value": "discovery.remote",
     "exclusive": "election",
     "feed": "politics.sharing.feeds.feed",
     "items": "politics.sharing.feeds.items",
