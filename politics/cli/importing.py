@@ -45,6 +45,17 @@ def import_target(target: str, is_valid: Callable[[object], bool], expected: str
     raise typer.BadParameter(f"{name} in {location} {problem}. Available: {', '.join(available) or 'none'}")
 
 
+def may_be_module(name: str) -> bool:
+    """Return whether a dotted name starts with a module or package that could be a target. Imports nothing."""
+    parts = name.split(".")
+    top = parts[0]
+    if not all(part.isidentifier() for part in parts) or top in sys.stdlib_module_names:
+        return False
+    if top in sys.modules or Path(top).is_dir() or Path(f"{top}.py").is_file():
+        return True
+    return importlib.util.find_spec(top) is not None
+
+
 def _split_target(target: str, expected: str) -> tuple[str, str]:
     """Return the file or module of a target, and its NAME or ""."""
     if target.endswith(".py") or all(part.isidentifier() for part in target.split(".")):

@@ -24,6 +24,7 @@ from politics.cli.common import (
     print_wrapped,
     store_options,
 )
+from politics.cli.importing import may_be_module
 from politics.cli.run import load, reporting_user_errors
 from politics.ops.pause import set_paused
 from politics.scheduling.scheduler import Scheduler
@@ -121,10 +122,7 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
     if is_cron_expression:
         return [TickPolicy(target, Cron(target, timezone or "UTC"))]
     if ":" not in target and not target.endswith(".py"):
-        raise typer.BadParameter(
-            f"{target!r} is not a cron expression, FILE.py or MODULE:NAME. "
-            f"For the next run of a group or job, run: politics status {quote(target)}"
-        )
+        raise typer.BadParameter(_explain_bare_name(target))
     if timezone is not None:
         raise typer.BadParameter("--timezone applies only to a cron expression. Set `timezone` in the worker's class")
     os.environ.setdefault("POLITICS_STORE", "memory://")  # avoids the warning about the default store
@@ -144,6 +142,17 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
             f"{target} has no schedule: it runs every {seconds:g} s, counted from its first election"
         )
     return [rules]
+
+
+def _explain_bare_name(target: str) -> str:
+    """Return the error for a module without its `:NAME`, or for the name of a group."""
+    group_advice = f"For the next run of a group or job, run: politics status {quote(target)}"
+    if not may_be_module(target):
+        return f"{target!r} is not a cron expression, FILE.py or MODULE:NAME. {group_advice}"
+    module_advice = f"To preview a module, add :NAME for its worker class or Scheduler, as in {target}:NAME"
+    if "." in target:
+        return module_advice
+    return f"{module_advice}. {group_advice}"  # a group is often named like its module
 
 
 def _row(tick: int, rules: TickPolicy, *, named: bool) -> tuple[str, ...]:

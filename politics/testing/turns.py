@@ -13,7 +13,7 @@ import queue
 import threading
 import traceback
 from collections.abc import Callable
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from typing import Any
 
 from election.durations import Duration, total_seconds
@@ -191,7 +191,13 @@ class WorkerClock(FakeClock):
 
         Raises:
             BaseException: a job has raised it, and the rehearsal has `raise_job_errors`.
+            TypeError: `duration` is a date.
         """
+        if isinstance(duration, date):
+            raise TypeError(
+                'fast_forward takes a duration, such as timedelta(days=31) or "31d". To reach a datetime that has a '
+                "time zone, write fake_clock.fast_forward(end - fake_clock.date)"
+            )
         seconds = total_seconds(duration, "duration")
         if self._new_skipper is None or threading.current_thread() is not self._test_thread:
             self.advance(seconds)

@@ -294,3 +294,9 @@ def test_job_error_is_raised(fake_clock: WorkerClock) -> None:
     Nightly().start(lambda: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         fake_clock.fast_forward("1d")
+
+
+@pytest.mark.parametrize("end", [START, START.date()])
+def test_date_is_rejected_with_what_to_pass(fake_clock: WorkerClock, end: Any) -> None:
+    with pytest.raises(TypeError, match=r"fake_clock\.date"):
+        fake_clock.fast_forward(end)

@@ -87,3 +87,16 @@ def test_commands_survive_a_change_in_typers_parser(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(Command, "make_parser", changed)
     assert politics("next", "@daily").status == 0
+
+
+@pytest.mark.parametrize(
+    ("target", "is_module", "is_group"), [("acme.nightly", True, False), ("acme", True, True), ("mail.eu", False, True)]
+)
+def test_next_asks_for_the_name_in_a_module(tmp_path: Path, target: str, is_module: bool, is_group: bool) -> None:
+    (tmp_path / "acme").mkdir()
+    (tmp_path / "acme/__init__.py").write_text("raise SystemExit(9)")
+    (tmp_path / "acme/nightly.py").write_text(MAILER)
+    outcome = politics("next", target, cwd=tmp_path)
+    assert outcome.status == 2
+    assert (f"{target}:NAME" in outcome.err) is is_module
+    assert ("status" in outcome.err) is is_group
