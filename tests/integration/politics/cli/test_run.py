@@ -213,3 +213,28 @@ def test_help_gives_the_defaults() -> None:
     expected = {"--iteration-length": "60s", "--lease-ttl": "10s", "--sticky": "off", "--on-failover": "rerun"}
     for option, default in expected.items():
         assert text.partition(option)[2].partition("[default: ")[2].startswith(f"{default}]"), option
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "class X(Pork):\n    def __init__(self): super().__init__()",
+        "class X(ShardWorker):\n    def __init__(self): super().__init__(group='x', shards=1)",
+        "class Base(Pork):\n    def __init__(self): pass\n"
+        "class X(Base):\n    def __init__(self, **options): super().__init__(**options)",
+    ],
+)
+def test_constructor_that_rejects_an_option_is_told_to_pass_options_on(tmp_path: Path, code: str) -> None:
+    (tmp_path / "own.py").write_text(f"{WORKERS}from politics import ShardWorker\n{code}")
+    outcome = commands.politics("run", f"{tmp_path / 'own.py'}:X", "--store", "memory://")
+    assert outcome.status == 1
+    assert "--store" in outcome.err
+    assert "**options" in outcome.err.splitlines()[-1]
+
+
+def test_other_type_error_in_a_constructor_keeps_its_traceback(tmp_path: Path) -> None:
+    code = "def connect(): pass\nclass X(Pork):\n    def __init__(self, **given): connect(**given)"
+    (tmp_path / "own.py").write_text(WORKERS + code)
+    outcome = commands.politics("run", f"{tmp_path / 'own.py'}:X", "--store", "memory://")
+    assert "own.py" in outcome.err.splitlines()[1]
+    assert "**options" not in outcome.err
