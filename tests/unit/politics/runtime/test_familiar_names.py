@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 import httpx
 import pytest
 
-from politics import BadPolicy, Retry, Scheduler, ShardWorker, TokenWorker
+from politics import BadPolicy, Retry, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from tests.support.processes import free_port
 from tests.support.waiting import until
 
@@ -53,6 +53,35 @@ def test_attribute_that_the_class_uses_is_not_reported(own_log: pytest.LogCaptur
     make(interval=30, iteration_length=30)
     make(retries=lambda self: 3)
     make(schedule="@daily")
+    assert not own_log.records
+
+
+@pytest.mark.parametrize("name", ["cron_schedule", "when", "RUN_AT", "cron", "every"])
+@pytest.mark.parametrize("value", ["0 2 * * *", "@daily"])
+def test_cron_expression_under_another_name_gets_one_warning(
+    name: str, value: str, own_log: pytest.LogCaptureFixture
+) -> None:
+    make(**{name: value})
+    make(type("Base", (StaticQueueWorker,), {name: value}), buckets=2)
+    assert len(own_log.messages) == 2
+    assert all(f"Billing.{name} " in message and " schedule" in message for message in own_log.messages)
+
+
+def test_cron_expression_that_is_no_mistake_is_not_reported(own_log: pytest.LogCaptureFixture) -> None:
+    class Lazy:
+        @property  # type: ignore[misc]
+        def __class__(self) -> Any:
+            pytest.fail("a lazy object was evaluated")
+
+    make(when="@daily", schedule="@hourly")
+    make(when="@daily", iteration_length=5)
+    make(when="@daily", perform=lambda self: self.when)
+    make(_when="@daily", group="@daily")
+    make(title=Lazy(), when=property(lambda _: pytest.fail("a property was evaluated")))
+    make(subject="your bill for this month", handle="@billing", digits="* * * * " + "9" * 5000)
+    make(ShardWorker, shards=1, when="@daily")
+    type("Shop", (Scheduler,), {"NIGHTLY": "@daily"})("shop")
+    type("Billing", (TokenWorker,), {"when": "@daily"})(group="billing", store="memory://", iteration_length=5)
     assert not own_log.records
 
 
