@@ -5,7 +5,8 @@ import logging
 from concurrent.futures import CancelledError
 from typing import NamedTuple
 
-log = logging.getLogger("discovery.method_errors")
+_LOGGER_NAME = "discovery.method_errors"
+"""Only the application creates this logger. If we did, a loop that sets a level on every logger would turn it on."""
 
 
 class MethodCall(NamedTuple):
@@ -20,7 +21,8 @@ class MethodCall(NamedTuple):
 
         An inherited level is not enough, because many exceptions are normal answers and some hold secrets.
         """
-        if log.level == logging.NOTSET:
+        log = logging.root.manager.loggerDict.get(_LOGGER_NAME)
+        if not isinstance(log, logging.Logger) or log.level == logging.NOTSET:
             return
         if isinstance(error, CancelledError):  # the client has stopped reading an async generator
             return

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import secrets
+import sys
 import threading
 import traceback
 
@@ -11,6 +12,7 @@ import pytest
 from discovery import Registry
 from discovery.errors import NoSuchMethod, ServiceNotFound
 from discovery.remote import Server, connect
+from tests.support.processes import ROOT, run
 from tests.support.waiting import DEADLINE, until
 
 LOGGER = "discovery.method_errors"
@@ -79,6 +81,42 @@ def test_inherited_level_does_not_turn_it_on(stock, caplog):
     with pytest.raises(KeyError):
         stock.plain()
     assert logged(caplog) == []
+
+
+CONFIGURE_AND_FAIL = """
+import contextlib, logging.config, sys
+from discovery import Server, connect
+
+class Stock:
+    def count(self):
+        raise KeyError("pear")
+
+def fail():
+    with contextlib.suppress(KeyError):
+        stock.count()
+
+stock = connect(Server("127.0.0.1").serve(Stock()))
+logging.basicConfig(stream=sys.stdout)
+fail()  # must not create the logger either
+for name in list(logging.root.manager.loggerDict):
+    logging.getLogger(name).setLevel(logging.ERROR)
+exec(sys.argv[1])
+fail()
+"""
+
+
+@pytest.mark.parametrize(
+    ("afterwards", "is_logged"),
+    [
+        ("", False),
+        (f"logging.getLogger('{LOGGER}').setLevel('ERROR')", True),
+        (f"logging.config.dictConfig(dict(version=1, loggers={{'{LOGGER}': dict(level='ERROR')}}))", True),
+    ],
+    ids=["nothing", "setLevel", "dictConfig"],
+)
+def test_level_on_every_logger_does_not_turn_it_on_but_naming_it_does(afterwards, is_logged):
+    output = run(sys.executable, "-c", CONFIGURE_AND_FAIL, afterwards, cwd=ROOT)
+    assert ("pear" in output) == is_logged
 
 
 def test_failing_log_filter_does_not_replace_the_exception(stock, caplog, monkeypatch):
