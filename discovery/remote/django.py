@@ -1,21 +1,22 @@
-"""Lets a served object recover from a restart of its Django database.
+"""Lets a served object recover from a restart of its Django database, and returns its pooled connections.
 
 Django replaces a broken connection only between requests, and a remote call is not a request. Unlike Django, we never
-close a healthy connection: a service may keep a temporary table or an advisory lock between calls.
+close a healthy connection between calls: a service may keep a temporary table or an advisory lock.
 
 Nothing in this module imports Django unless the application already has.
 """
 
 import asyncio
-import contextlib
 import logging
 import sys
+import weakref
+from concurrent.futures import Executor, Future
 from typing import Any
 
 log = logging.getLogger(__name__)
 
 _POSTGRESQL_FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR
-_cleanups = set[asyncio.Task[None]]()  # an event loop keeps only weak references to its tasks
+_latest_cleanups: weakref.WeakKeyDictionary[Executor, Future[None]] = weakref.WeakKeyDictionary()
 
 
 def close_broken_connections() -> None:
@@ -30,23 +31,51 @@ def close_broken_connections() -> None:
 
 
 def close_broken_connections_soon() -> None:
-    """From a coroutine, queue `close_broken_connections` on the thread that runs Django's async queries.
+    """From a coroutine, queue `close_broken_connections` on the thread that runs Django's async queries. Never raises.
 
     It does not wait, because that thread may be busy with another call's slow query.
     """
     if not _uses_django():
         return
-    with contextlib.suppress(RuntimeError):  # the coroutine is being discarded after its loop has closed
-        cleanup = asyncio.get_running_loop().create_task(_close_on_query_thread())
-        _cleanups.add(cleanup)
-        cleanup.add_done_callback(_cleanups.discard)
+    try:
+        executor = _query_executor()
+        if executor is None:
+            return
+        # The thread works in order, so an unfinished cleanup already comes after every query that has returned.
+        cleanup = _latest_cleanups.get(executor)
+        if cleanup is None or cleanup.done():
+            _latest_cleanups[executor] = executor.submit(close_broken_connections)
+    except Exception:  # e.g. the event loop has closed, or the interpreter is exiting
+        log.debug("could not queue a check of Django's connections", exc_info=True)
 
 
-async def _close_on_query_thread() -> None:
-    from asgiref.sync import sync_to_async  # a dependency of Django
+def return_pooled_connections() -> None:
+    """Give this thread's pooled connections back, because a pool does not notice that a thread ends. Never raises."""
+    if not _uses_django():
+        return
+    try:
+        for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+            if connection.settings_dict["OPTIONS"].get("pool"):
+                connection.close()  # the pool rolls back an open transaction, and replaces a broken connection
+    except Exception:  # the client has gone, so there is no caller to tell
+        log.debug("could not return Django's connections to their pool", exc_info=True)
 
-    with contextlib.suppress(RuntimeError):  # the interpreter is exiting, and that thread has ended
-        await sync_to_async(close_broken_connections)()
+
+def _query_executor() -> Executor | None:
+    """Return the executor that `sync_to_async` uses in the running loop, or None if it has not started its thread.
+
+    Without that thread, there is no connection to check. We must not start it: a forked child inherits the executor
+    but not the thread, so the child's `sync_to_async` would hang.
+    """
+    from asgiref.sync import AsyncToSync, SyncToAsync  # a dependency of Django
+
+    loop = asyncio.get_running_loop()
+    if loop in AsyncToSync.loop_thread_executors:  # queries run on the thread that waits in `async_to_sync`
+        return AsyncToSync.loop_thread_executors[loop]
+    executor = SyncToAsync.single_thread_executor
+    if not executor._threads:  # an executor has no public way to tell
+        return None
+    return executor
 
 
 def _uses_django() -> bool:

@@ -12,7 +12,7 @@ from discovery.remote import objects
 from discovery.remote.async_results import ASYNC_RESULT_TYPES, AsyncRunner
 from discovery.remote.auth import SharedKey
 from discovery.remote.deferred import Deferred, Pending, Stream
-from discovery.remote.django import close_broken_connections
+from discovery.remote.django import close_broken_connections, return_pooled_connections
 from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
 from discovery.remote.handshake import authenticate_client
@@ -89,6 +89,8 @@ class ConnectionHandler:
             self._warn("protocol error", "closed the connection from %s: %s", self._peer, exc)
         except OSError as exc:
             log.debug("%s disconnected: %s", self._peer, exc)
+        finally:
+            return_pooled_connections()
 
     def _greet(self, key: SharedKey | None) -> bytes | bytearray:
         """Greet and authenticate the client, and return its first call. Raises `PermissionError` to reject it."""

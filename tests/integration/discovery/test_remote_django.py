@@ -2,6 +2,7 @@
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from urllib.parse import urlsplit
 
 import pytest
@@ -15,18 +16,20 @@ from tests.support.waiting import DEADLINE
 pytestmark = [pytest.mark.nightly, pytest.mark.xdist_group("served django")]  # starts the server
 
 PROVIDER = """
-import sys, threading, django
-from asgiref.sync import sync_to_async
+import asyncio, sys, threading, django
+from asgiref.sync import SyncToAsync, async_to_sync, sync_to_async
 from django.conf import settings
-from django.db import Error, connection, transaction
+from django.db import Error, connection, connections, transaction
 from discovery import Server
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1",
-    "PORT": sys.argv[1], "USER": "postgres", "NAME": "postgres"}})
+unpooled = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": sys.argv[1], "USER": "postgres",
+    "NAME": "postgres"}
+pooled = unpooled | {"OPTIONS": {"pool": {"min_size": 1}}}
+settings.configure(DATABASES={"default": unpooled, "pooled": pooled})
 django.setup()
 
 class Database:
-    def plain(self, query):
-        with connection.cursor() as cursor:
+    def plain(self, query, alias="default"):
+        with connections[alias].cursor() as cursor:
             cursor.execute(query)
             return cursor.description and cursor.fetchone()[0]
 
@@ -42,8 +45,8 @@ class Database:
         except Error:
             return None
 
-    def begin_atomic(self):
-        transaction.atomic().__enter__()
+    def begin_atomic(self, alias="default"):
+        transaction.atomic(alias).__enter__()
 
     def begin_manually(self):
         transaction.set_autocommit(False)
@@ -60,8 +63,37 @@ class Database:
     async def ping(self):
         return "pong"
 
-print(Server("127.0.0.1").serve(Database()), flush=True)
-threading.Event().wait()
+    async def count_to(self, limit):
+        for number in range(limit):
+            yield number
+
+    async def backlog(self):
+        return len(asyncio.all_tasks()) + SyncToAsync.single_thread_executor._work_queue.qsize()
+
+    def executor_threads(self):
+        return [thread.name for thread in threading.enumerate() if "Executor" in thread.name]
+
+    def keep_connection(self):
+        self.kept = connections["default"]
+        self.kept.ensure_connection()
+        self.keeper = threading.current_thread()
+
+    def is_kept_connection_open(self):
+        self.keeper.join()
+        return self.kept.connection is not None
+
+def serve():
+    print(Server("127.0.0.1").serve(Database()), flush=True)
+
+async def serve_in_loop():
+    serve()
+    await asyncio.Event().wait()
+
+if sys.argv[2] == "async_to_sync":
+    async_to_sync(serve_in_loop)()
+else:
+    serve()
+    threading.Event().wait()
 """
 
 
@@ -72,16 +104,31 @@ def server():
 
 
 @pytest.fixture
-def provider(server):
-    with python(PROVIDER, str(urlsplit(server.url).port)) as process:
+def started_by():
+    return "plain code"
+
+
+@pytest.fixture
+def provider(server, started_by):
+    with python(PROVIDER, str(urlsplit(server.url).port), started_by) as process:
         yield process
 
 
 @pytest.fixture
-def database(provider):
-    client = Client(timeout=DEADLINE)
-    yield client.proxy(provider.line("remote://"))
-    client.close()
+def url(provider):
+    return provider.line("remote://")
+
+
+@contextmanager
+def connected(url):
+    with closing(Client(timeout=DEADLINE)) as client:
+        yield client.proxy(url)
+
+
+@pytest.fixture
+def database(url):
+    with connected(url) as database:
+        yield database
 
 
 @pytest.mark.parametrize("method", ["plain", "coroutine", "async_generator"])
@@ -100,6 +147,7 @@ def test_only_the_first_call_after_a_restart_fails(server, database, method):
     assert ask() == 7
 
 
+@pytest.mark.parametrize("started_by", ["plain code", "async_to_sync"])
 def test_method_that_catches_the_error_recovers_too(database):
     assert database.forgiving("SELECT pg_terminate_backend(pg_backend_pid())") is None
     assert database.forgiving("SELECT 7") == 7
@@ -130,6 +178,52 @@ def test_async_method_does_not_wait_for_the_query_of_another(provider, database)
             assert database.ping() == "pong"
         finally:
             provider.kill()
+
+
+@pytest.mark.parametrize("started_by", ["plain code", "async_to_sync"])
+def test_async_method_without_queries_starts_no_thread(database):
+    """Once asgiref's thread has started, `sync_to_async` hangs in a forked child."""
+    before = database.executor_threads()
+    assert database.ping() == "pong"
+    assert list(database.count_to(3)) == [0, 1, 2]
+    assert database.executor_threads() == before
+
+
+def test_nothing_piles_up_while_the_query_thread_is_busy(provider, database):
+    with ThreadPoolExecutor() as threads:
+        threads.submit(database.hold_query_thread)
+        try:
+            provider.line("holding")
+            database.ping()
+            before = database.backlog()
+            for _ in database.count_to(20):
+                database.ping()
+            assert database.backlog() <= before + 1  # the stream may still be closing
+        finally:
+            provider.kill()
+
+
+def test_pooled_connection_passes_to_the_next_client(url):
+    backends = set()
+    for _ in range(3):
+        with connected(url) as database:
+            backends.add(database.plain("SELECT pg_backend_pid()", "pooled"))
+    assert len(backends) == 1
+
+
+def test_pooled_connection_is_returned_with_its_transaction_rolled_back(url):
+    with connected(url) as database:
+        database.begin_atomic("pooled")
+        database.plain("CREATE TABLE unfinished AS SELECT 7", "pooled")
+    with connected(url) as database:
+        assert database.plain("SELECT to_regclass('unfinished')", "pooled") is None
+
+
+def test_unpooled_connection_is_not_closed_when_its_client_leaves(url):
+    with connected(url) as database:
+        database.keep_connection()
+    with connected(url) as database:
+        assert database.is_kept_connection_open()
 
 
 def test_provider_does_not_import_django():
