@@ -293,7 +293,9 @@ class Board:
         assert store
         if store is not self._store:
             self._store = store
-            self._hints = None  # dropped without being closed; `_poll` subscribes again, on the new connection
+            if self._hints:
+                self._hints.close()
+            self._hints = None  # `_poll` subscribes again, on the new connection
         for unused in [unused for unused in self._stores_to_close if unused is not store]:
             self._stores_to_close.remove(unused)
             unused.close()  # our last poll may have reopened it after its owner closed it
@@ -358,7 +360,9 @@ _closing: dict[threading.Thread, int] = {}
 """Threads that are deleting their board's keys, with their process ID."""
 
 
-@atexit.register  # at import, so it runs after the exit handlers that stop workers and registries
+# This is for boards whose last participant left without waiting. The exit handler that closes registries may run
+# before or after it, depending on the order of imports, so a registry waits for its board itself.
+@atexit.register
 def _wait_for_closing_boards() -> None:
     deadline = uptime() + EXIT_TIMEOUT_SECONDS
     for thread, pid in list(_closing.items()):

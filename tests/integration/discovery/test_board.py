@@ -296,6 +296,26 @@ def test_registries_in_one_process_share_a_board(own_memcached: Memcached) -> No
             assert len(listed(store)) == 1
 
 
+def test_watch_moves_to_the_next_connection_and_ends_with_the_board(join: Join) -> None:
+    first_store = MemoryRegister()
+    second_store = MemoryRegister()
+
+    def watches() -> list[int]:
+        return [len(store._process.get().watches.get(ROSTER, [])) for store in (first_store, second_store)]
+
+    first = join(first_store)
+    second = BoardParticipant("thing", second_store, dict, lambda *_: None)
+    first.board.add(second)
+    try:
+        assert first.board.settle(DEADLINE)
+        assert watches() == [1, 0]
+        first.leave()
+        assert watches() == [0, 1]
+    finally:
+        first.board.leave(second, DEADLINE)
+    assert watches() == [0, 0]
+
+
 def test_register_reads_the_store_before_claiming_a_name(own_memcached: Memcached) -> None:
     url = own_memcached.url  # different heartbeats give each registry its own board
     with Registry("a", store=url, heartbeat=3.0) as one, Registry("a", store=url, heartbeat=4.0) as two:
