@@ -272,10 +272,14 @@ class LeaderScheduler(Scheduler):
         return self._metadata
 
     def _metadata(self, _now: float) -> Mapping[str, Any]:
-        """Return the metadata for every write of the record, including renewals. Thread-safe."""
-        position = self._agenda.position or Position.first(_wall_microseconds())
-        self._agenda.position = position  # if no position was known, the schedule starts with this first write
-        return position.note()
+        """Return the metadata for every write of the record.
+
+        If no position is known, the schedule starts with the write that takes the lease. Renewals run on another
+        thread, so they only read the position: storing it back could undo a step that `tick` has just made.
+        """
+        if self._agenda.position is None:
+            self._agenda.position = Position.first(_wall_microseconds())
+        return self._agenda.position.note()
 
     def _warn_if_clock_lags(self) -> None:
         position = self._agenda.position

@@ -3,6 +3,7 @@
 import calendar
 import random
 import sys
+import threading
 import time
 import uuid
 from collections import Counter
@@ -356,6 +357,33 @@ def test_close_releases_a_lease_won_by_an_interrupted_campaign() -> None:
     found = look(store, "shop.beat")
     assert found
     assert found.state is State.OPEN
+
+
+def test_renewal_only_reads_the_position(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A renewal runs beside `tick`, so storing what it has read could move the position back."""
+    writers = set[threading.Thread]()
+
+    def record_writer(agenda: BeatAgenda, name: str, value: object) -> None:
+        writers.add(threading.current_thread())
+        object.__setattr__(agenda, name, value)
+
+    monkeypatch.setattr(BeatAgenda, "__setattr__", record_writer)
+    store = MemoryRegister()
+    app = Celery("shop", set_as_current=False)
+    app.conf.update(politics_store=store, politics_lease_ttl=2, result_expires=None)
+    beat = LeaderScheduler(app)
+
+    def is_renewed_after_a_tick() -> bool:
+        beat.tick()
+        found = look(store, "shop.beat")
+        position = Position.read(found.note) if found else None
+        return position is not None and position.at > position.since
+
+    try:
+        until(is_renewed_after_a_tick, "a renewal")
+    finally:
+        beat.close()
+    assert writers == {threading.current_thread()}
 
 
 def test_lazy_scheduler_writes_nothing() -> None:
