@@ -59,7 +59,7 @@ class WorkerProcesses(LifeCycle):
         self._pass_fds = pass_fds
         self._describe_job = describe_job
         self._lock = threading.Lock()
-        self._timed_out = False  # whether a process exited with `EXIT_TIMED_OUT` while we were stopping
+        self._timed_out = False  # whether a process exited with `EXIT_TIMED_OUT`, or was killed, as we stopped
         self._children = set[subprocess.Popen[bytes]]()
 
     @property
@@ -77,6 +77,8 @@ class WorkerProcesses(LifeCycle):
         """Kill the processes that have not exited in time. Return whether there were any."""
         if not self.is_inside():  # one of our own threads would be waiting for itself
             self.thread.join(RELEASE_SECONDS)
+        if self.pids:
+            self._timed_out = True  # before the kill, after which the life cycle may end at once
         self._send(signal.SIGKILL)
         return self.alive
 
