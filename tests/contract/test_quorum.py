@@ -30,7 +30,7 @@ from tests.support.registers import client, read_data, retry_until_available
 from tests.support.servers.memcached import VERSIONS, Memcached
 from tests.support.servers.memcached_proxy import BackendConnection, MemcachedProxy
 from tests.support.servers.proxy import Proxy
-from tests.support.waiting import until
+from tests.support.waiting import DEADLINE, until
 
 Client = quorum.QuorumRegister
 
@@ -136,11 +136,15 @@ def repair(register: Client, name: str) -> None:
     until(repaired, "a repair")
 
 
-def test_renewal_and_read_take_one_round_with_one_server_down(cluster: Cluster) -> None:
+@pytest.mark.usefixtures("listed")
+def test_renewal_and_read_take_one_round_with_one_server_down(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     register = cluster.client()
     version = write(register, "a", b"0")
     cluster.servers[1].stop()
     version = register.swap("a", b"1", version)
+    monkeypatch.setattr(quorum, "REPAIR_RETRY_SECONDS", DEADLINE)  # or a slow run would count the next attempt too
     swaps, reads, refused = (cluster.counts(each) for each in ("cas_hits", "get_hits", "cas_badval"))
     for _ in range(20):
         version = register.swap("a", b"2", version)

@@ -49,12 +49,22 @@ def row_of(group, *options):
     return next((row for row in rows if row["group"] == group), {"members": [], "leader": None})
 
 
+def row_with_leader(group, *options):
+    """Wait for a row with a leader and a member. One `status` listens so briefly that a stall can use up its time."""
+    return until(lambda: (row := row_of(group, *options))["leader"] and row["members"] and row)
+
+
+def status_that_shows(host, *words):
+    """Wait until `status` has discovered the member on this host, and return its output."""
+    return until(lambda: host in (output := politics("status", *words).out) and output)
+
+
 def test_prefixes_elect_separate_leaders_that_are_neither_peers_nor_split(group, old_store):
     staging = f"{old_store}?prefix=staging"
     with python(WORKER, group, old_store) as production, python(WORKER, group, staging) as staged:
         for name, store, worker in ((group, old_store, production), (f"staging/{group}", staging, staged)):
-            announced = until(lambda name=name: (row := row_of(name))["leader"] and row)
-            for row in (announced, row_of(group, "--store", store)):
+            announced = row_with_leader(name)
+            for row in (announced, row_with_leader(group, "--store", store)):
                 assert (row["leader"]["pid"], len(row["members"]), row["split"]) == (worker.popen.pid, 1, False)
             assert announced["store"] == store
         standby = TokenWorker(group=group, store=staging)
@@ -74,8 +84,13 @@ def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, h
             assert [each["pid"] for each in row["members"] if not each["leads"]] == [standby.popen.pid]
             confirmed = row_of(group, "--store", row["store"])
             assert (confirmed["source"], confirmed["fence"]) == ("store", row["fence"])
-            with terminal(*POLITICS, "status", group, group[1:]) as screen:
-                assert screen.wait() == 0
+
+            def show_members():
+                with terminal(*POLITICS, "status", group, group[1:]) as screen:
+                    assert screen.wait() == 0
+                return screen if f":{leader.popen.pid}" in screen.text else None
+
+            screen = until(show_members)
             assert "\x1b[32mactive" in screen.text
             assert f"  did you mean {group!r}?" in screen.lines
             assert not any(line.startswith("politics:") for line in screen.lines)
@@ -87,11 +102,11 @@ def test_restarted_store_is_not_mistaken_for_a_different_one(group):
         before = Peer(group, "a", "web1", 1, "memcached:before the restart", store_url=server.url)
         beacon.announce(ANNOUNCEMENT_KIND, before.properties())
         until(lambda: (row := row_of(group, "--store", server.url))["members"] and not row["elsewhere"])
-        assert "restarted in the last" in politics("status", group, "--store", server.url).out
+        assert "restarted in the last" in status_that_shows("web1", group, "--store", server.url)
         other = Peer(group, "b", "web2", 2, "memcached:another", store_url="memcached://cache.example.com")
         beacon.announce(ANNOUNCEMENT_KIND, other.properties())
         until(lambda: row_of(group, "--store", server.url)["split"])
-        assert "check again" not in politics("status", group, "--store", server.url).out
+        assert "check again" not in status_that_shows("web2", group, "--store", server.url)
 
 
 def test_flushed_store_is_not_mistaken_for_a_different_one(group, monkeypatch):
@@ -171,7 +186,8 @@ def test_store_error_is_printed_once():
     with terminal(*POLITICS, *words, "--watch", columns=200) as watch:
         watch.see("refused")
         watch.see("store: ")
-        assert watch.text.count("refused") == 1
+        frames = watch.text  # it may have redrawn the screen by now
+        assert frames.count("refused") <= frames.count("store: ")
 
 
 def test_unreachable_store_exits_with_0_if_members_are_discovered(group):

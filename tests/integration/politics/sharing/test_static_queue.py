@@ -103,7 +103,7 @@ def test_failed_bucket_follows_on_error(share: Share, old_store: str, on_error: 
 
 
 def test_bucket_that_kills_its_process_is_given_up(share: Share, old_store: str) -> None:
-    stage = share(old_store, buckets=3, seconds=0.0, leader_works=False, lease_ttl=2.0, iteration_length=600.0)
+    stage = share(old_store, buckets=3, seconds=0.0, leader_works=False, lease_ttl=STEADY_TTL, iteration_length=600.0)
     stage.thread(kind=Sharer)
     stage.wait("elected")
     for _ in range(MAX_CRASHES):
