@@ -140,7 +140,7 @@ def test_status_shows_bucket_holders_and_progress(share: Share, old_store: str) 
 def test_worker_with_another_bucket_count_gets_none(
     share: Share, old_store: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    stage = share(old_store, seconds=0.0, iteration_length=0.2, sticky=True)
+    stage = share(old_store, seconds=0.0, lease_ttl=STEADY_TTL, iteration_length=0.2, sticky=True)
     first = stage.thread(kind=Sharer, buckets=2)
     stage.wait("done", who=first.name)
     other = stage.thread(kind=Sharer, buckets=3)
