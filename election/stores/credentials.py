@@ -25,7 +25,14 @@ from typing import Any, TypeVar
 from election.clock import uptime
 from election.errors import StoreUnavailable
 from election.runtime.forks import ProcessLocal
-from election.stores.failed_logins import LoginBackingOff, LoginGate, LoginRejected
+from election.stores.failed_logins import (
+    EVERY_ADDRESS,
+    PASSWORD_WAS_QUOTED,
+    REJECTION,
+    LoginBackingOff,
+    LoginGate,
+    LoginRejected,
+)
 
 log = logging.getLogger("election")
 
@@ -49,14 +56,7 @@ ECHO_PREFIX_CHARACTERS = 24
 
 RDS_PROXY_THROTTLED = "too many competing requests"
 """Part of RDS Proxy's response to a burst of IAM logins. It also says "authentication failed", but is an outage."""
-RDS_PROXY_WRONG_PASSWORD = "password that was provided for the role"
-"""Part of RDS Proxy's response to a wrong password on PostgreSQL."""
 
-_REJECTION = re.compile(
-    f"authentication failed|access denied for|invalid password|access token|{RDS_PROXY_WRONG_PASSWORD}", re.I
-)
-"""Drivers report a rejected login only as text. If this misses one, the new login is not tried until the next
-connection."""
 _MISSING_ARGUMENT = re.compile(r"\(\) missing \d+ required [\w-]+ arguments?: '(\w+)'")
 """Python's message for a call with too few arguments. The group is the first missing one."""
 
@@ -79,8 +79,8 @@ class ProvidedLogin:
 
 _last_logins: dict[str, ProvidedLogin] = {}
 """By the provider's name, so that a store that is opened again, as by gevent's backup renewer, has a fallback too."""
-_gates = ProcessLocal[dict[tuple[str, str], LoginGate]](dict)
-"""By the provider's name and the server, so that a store and a job queue in the same database share one."""
+_gates = ProcessLocal[dict[tuple[str, str, str], LoginGate]](dict)
+"""By the provider's name, the server and the user, so that a store and a job queue in the same database share one."""
 
 
 @dataclass
@@ -150,26 +150,30 @@ class LoginSource:
         self._import_started_at: float | None = None
         """None unless the import is in progress."""
 
-    def connect(self, open_with: Callable[[ProvidedLogin], C], server: str = "") -> C:
+    def connect(
+        self, open_with: Callable[[ProvidedLogin], C], server: str = "", *, user: str = "", address: str = EVERY_ADDRESS
+    ) -> C:
         """Return `open_with(login)`. If the server rejects that login, try once more with a new one.
 
-        `server` is the address that `open_with` connects to. A login that one server rejects may work on another.
+        `server`, `user` and `address` are as for `connect_unless_refused`. A rejected login may work where one differs.
 
         Raises:
             StoreUnavailable: The provider has failed, or the server rejects its latest login. A rejection is permanent
                 until a login has worked. Other errors of `open_with` pass through.
         """
-        gate = _gates.get().setdefault((self.name, server), LoginGate())
-
         # 1. Ask the provider. Afterwards `_latest_login` is its result, or an earlier one if it is slow or has failed.
         call = self._call(REUSE_SECONDS)
         self._wait_for_login(call)
+        if self._latest_login().user:  # the URL's user is not sent, so it must not select the gate
+            user = ""
+        gate = _gates.get().setdefault((self.name, server, user), LoginGate())
+        log_in = functools.partial(_log_in, open_with)
 
         # 2. Log in. After a rejection, try once more if the provider then has a login that this call has not tried.
         for is_retry in (False, True):
             wait_seconds = SHARED_LOGIN_SECONDS if call.done.is_set() else SHARED_FALLBACK_SECONDS
             try:
-                connection = gate.log_in(self._latest_login, functools.partial(_log_in, open_with), wait_seconds)
+                connection = gate.log_in(self._latest_login, log_in, wait_seconds, address)
             except LoginRejected as rejected:
                 rejection = str(rejected)
                 rejected_login = rejected.login
@@ -345,12 +349,12 @@ def _describe_rejection(error: Exception, password: str) -> str:
     """Return the text to show if another login might avoid `error`, or else ""."""
     secret = password.split("/?Action=")[-1]  # an AWS token starts with the server's address, which any error names
     if len(secret) >= MIN_ECHO_CHARACTERS and secret[:ECHO_PREFIX_CHARACTERS] in str(error):
-        return "The server has rejected the login. Its response is not shown, because it quotes the password"
+        return PASSWORD_WAS_QUOTED
     text = " ".join(str(error).split())
     if RDS_PROXY_THROTTLED in text:
         return ""
     is_refusal = isinstance(error, StoreUnavailable) and error.permanent
-    if is_refusal or _REJECTION.search(text):
+    if is_refusal or REJECTION.search(text):
         return text
     return ""
 

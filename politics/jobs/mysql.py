@@ -114,7 +114,8 @@ class MySQLServer(DatabaseServer):
     def _connect(self, seconds: float) -> Any:
         if self._logins:
             servers = [describe_endpoint(self._settings, each, self._path) for each in self._settings.endpoints]
-            return self._logins.connect(lambda login: self._log_in(seconds, login), ",".join(servers))
+            user = self._settings.user
+            return self._logins.connect(lambda login: self._log_in(seconds, login), ",".join(servers), user=user)
         return self._log_in(seconds, None)
 
     def _log_in(self, seconds: float, login: ProvidedLogin | None) -> Any:

@@ -96,13 +96,14 @@ class MySQLRegister(SessionRegister[MySQLSession]):
     def _connect(self, endpoint: tuple[str, int]) -> MySQLSession:
         arguments = (self._settings, endpoint, self._path, self._tls)
         server = describe_endpoint(self._settings, endpoint, self._path)
+        user = self._settings.user
 
         def connect() -> MySQLSession:
             if self._logins:
-                return self._logins.connect(lambda login: MySQLSession(*arguments, login), server)
+                return self._logins.connect(lambda login: MySQLSession(*arguments, login), server, user=user)
             return MySQLSession(*arguments)
 
-        return connect_unless_refused(server, connect)
+        return connect_unless_refused(server, connect, user=user)
 
     def _validate(self, session: MySQLSession, endpoint: object) -> None:
         """Create the table and metadata row if missing. Raise `StoreUnavailable` for an unsuitable server or table."""

@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from election.stores.credentials import RDS_PROXY_WRONG_PASSWORD
+from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
 
 _SERVER_MESSAGE = re.compile(r"\b(?:FATAL|ERROR): (.*)", re.S)
 _BAD_LOGIN = re.compile(rf"authentication failed|no pg_hba\.conf entry|does not exist|{RDS_PROXY_WRONG_PASSWORD}")
@@ -39,6 +39,15 @@ def describe_endpoint(settings: Mapping[str, Any]) -> str:
     port = setting("port", "PGPORT") or 5432
     database = setting("dbname", "PGDATABASE") or ""
     return f"{host}:{port}/{database}"
+
+
+def describe_user(settings: Mapping[str, Any]) -> str:
+    """Return the user that libpq logs in as, or the service that may name one. It is empty for libpq's default."""
+    if settings.get("user"):
+        return str(settings["user"])
+    if settings.get("service"):
+        return f"service={settings['service']}"
+    return os.environ.get("PGUSER", "")
 
 
 def _server_objection(error: str) -> str:

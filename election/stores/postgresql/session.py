@@ -15,7 +15,8 @@ from psycopg import generators, pq
 from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from election.errors import StoreUnavailable
-from election.stores.credentials import RDS_PROXY_THROTTLED, RDS_PROXY_WRONG_PASSWORD
+from election.stores.credentials import RDS_PROXY_THROTTLED
+from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
 from election.stores.idle_connection import new_selector
 from election.stores.postgresql.connection_errors import advice_on_settings, describe_endpoint
 from election.stores.urls import UNESCAPED_PASSWORD_HINT

@@ -9,6 +9,8 @@ from redis.connection import Connection
 
 from election.errors import StoreUnavailable
 
+DEFAULT_USER = "default"
+"""The user of a connection that names none."""
 ERRORS = (exceptions.RedisError, OSError, ValueError)
 _DENIED = (exceptions.AuthenticationError, exceptions.AuthorizationError, exceptions.NoPermissionError)
 _MEMCACHED_RESPONSE = r"protocol error(: b?'(CLIENT_)?ERROR|, got .[CE]. as reply type)"

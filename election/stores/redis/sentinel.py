@@ -12,7 +12,14 @@ from redis import exceptions
 
 from election.errors import StoreUnavailable
 from election.stores.failed_logins import connect_unless_refused
-from election.stores.redis.connection import ERRORS, format_address, new_connection, translate_error, unavailable
+from election.stores.redis.connection import (
+    DEFAULT_USER,
+    ERRORS,
+    format_address,
+    new_connection,
+    translate_error,
+    unavailable,
+)
 
 Address = tuple[str, int]
 
@@ -23,6 +30,7 @@ class Sentinels:
     def __init__(self, addresses: Sequence[Address], name: str, username: str | None, password: str | None) -> None:
         self._addresses = addresses
         self._name = name
+        self._user = username or DEFAULT_USER
         self._overrides = {"username": username, "password": password, "db": 0}
         self._master: Address | None = None
 
@@ -45,8 +53,9 @@ class Sentinels:
         # The order is random, so that a Sentinel with stale information is not asked first every time.
         for sentinel in random.sample(self._addresses, len(self._addresses)):
             ask = functools.partial(self._ask, sentinel, settings)
+            server = f"{format_address(*sentinel)}/{self._name}"
             try:
-                self._master = master = connect_unless_refused(f"{format_address(*sentinel)}/{self._name}", ask)
+                self._master = master = connect_unless_refused(server, ask, user=self._user)
             except StoreUnavailable as exc:
                 errors[sentinel] = exc
             else:

@@ -198,6 +198,27 @@ def test_token_that_one_server_rejects_is_still_sent_to_another(source: LoginSou
     assert source.connect(lambda login: login.password, "db2.example.com") == FIRST_TOKEN
 
 
+def test_token_that_is_rejected_for_one_user_is_still_sent_for_another(source: LoginSource, stub: Stub) -> None:
+    stub.issued = ConnectionError()
+    stub.accepted = "another"
+    failure(source, stub)
+    assert source.connect(lambda login: login.password, user="reports") == FIRST_TOKEN
+    failure(source, stub)
+    assert stub.failed_logins == 1  # the other user's login has not ended the backoff
+
+
+def test_providers_own_user_has_one_backoff_whichever_user_the_urls_name(stub: Stub) -> None:
+    stub.issued = ("shop", FIRST_TOKEN)
+    source = stub.source()
+    source.connect(stub.open)
+    stub.issued = ConnectionError()
+    stub.accepted = "another"
+    for user in ("", "shop"):
+        with pytest.raises(StoreUnavailable):
+            source.connect(stub.open, user=user)
+    assert stub.failed_logins == 1
+
+
 def test_rds_proxy_throttling_is_no_rejection(stub: Stub) -> None:
     stub.accepted = "another"
     stub.refusal = "The IAM authentication failed because of too many competing requests."
