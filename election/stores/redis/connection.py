@@ -5,7 +5,7 @@ import ssl
 from typing import Any
 
 from redis import exceptions
-from redis.connection import Connection
+from redis.connection import Connection, SSLConnection
 
 from election.errors import StoreUnavailable
 
@@ -28,6 +28,12 @@ _PERMANENT_ERRORS = {
     "DB index|WRONGTYPE": "",
 }
 """Patterns of permanent errors, and the advice to append."""
+_DISCONNECTED = re.compile("reset by peer|closed by server|broken pipe|EOF occurred", re.I)
+"""A server that rejects a new connection closes it. Its reason is lost if the client is still writing."""
+_CERTIFICATE_ALERT = re.compile("alert (certificate required|handshake failure|unknown ca)")
+"""A server's response to a missing client certificate in TLS 1.3 and in TLS 1.2, and to an untrusted one."""
+_CLIENT_LIMIT_HINT = "it may be at its connection limit: raise maxclients"
+_PLAIN_PORT_HINT = "the TLS handshake got no response, so this port may not use TLS. Use redis://, or the TLS port"
 
 
 def new_connection(settings: dict[str, Any]) -> Connection:
@@ -47,17 +53,44 @@ def unavailable(address: str, reason: str, *, permanent: bool) -> StoreUnavailab
     return StoreUnavailable(f"Redis at {address} {problem}: {reason}", permanent=permanent)
 
 
-def translate_error(address: str, exc: Exception, *, responded: bool) -> StoreUnavailable:
-    """Return the error to raise for one of `ERRORS`. `responded` is whether the server has ever responded."""
+def translate_error(address: str, exc: Exception, settings: dict[str, Any], *, responded: bool) -> StoreUnavailable:
+    """Return the error to raise for one of `ERRORS`.
+
+    `settings` are the connection's arguments, and `responded` is whether the server has ever responded.
+    """
     # Strip the echoed arguments and the script hash from the message.
     message = re.split(r",? (?:with args beginning|script: [0-9a-f]{40})", str(exc))[0] or type(exc).__name__
     # Redis and its proxies report errors as text, and redis-py has classes for only a few of them.
     advice = next((hint for pattern, hint in _PERMANENT_ERRORS.items() if re.search(pattern, message, re.I)), None)
     untrusted = isinstance(exc.__context__, ssl.SSLCertVerificationError)
     permanent = untrusted or isinstance(exc, _DENIED) or advice is not None
-    if advice is None and not responded and re.search("reset by peer|closed by server", message):
-        advice = (
-            " (if it requires TLS, use rediss:// or rediss+sentinel://. Without a password, protected-mode rejects "
-            "remote hosts)"
-        )
-    return unavailable(address, message + (advice or ""), permanent=permanent)
+    if advice is None:
+        advice = _possible_causes(exc, settings, responded=responded)
+    return unavailable(address, message + advice, permanent=permanent)
+
+
+def _possible_causes(exc: Exception, settings: dict[str, Any], *, responded: bool) -> str:
+    """Return the advice for an error that looks like a network fault but may not be one, or else ""."""
+    message = str(exc)
+    if "max number of clients" in message:
+        return f" ({_CLIENT_LIMIT_HINT})"
+    was_disconnected = _DISCONNECTED.search(message)
+    if responded:
+        # The URL has worked. A restart usually fails a read, whereas a full server fails the first writes.
+        if was_disconnected and re.search("while writing|connecting to", message):
+            return f" ({_CLIENT_LIMIT_HINT})"
+        return ""
+    if "handshake operation timed out" in str(exc.__context__):  # redis-py reports it as any other timeout
+        return f" ({_PLAIN_PORT_HINT})"
+
+    if settings.get("connection_class") is not SSLConnection:
+        tls_hint = "it may require TLS: use rediss:// or rediss+sentinel://"
+    elif "ssl_certfile" in settings:
+        tls_hint = "it may not accept the client certificate in ssl_certfile="
+    else:
+        tls_hint = "it may require a client certificate: add ssl_certfile= and ssl_keyfile= to the URL"
+    if _CERTIFICATE_ALERT.search(message):
+        return f" ({tls_hint})"
+    if was_disconnected:
+        return f" ({tls_hint}. Or {_CLIENT_LIMIT_HINT}. Without a password, protected-mode rejects remote hosts)"
+    return ""

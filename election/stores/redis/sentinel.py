@@ -81,7 +81,7 @@ class Sentinels:
                 hint = "a + in sentinel_password= is read as a space. Write it as %2B"
             raise unavailable(where, f"{exc} ({hint})", permanent=True) from exc
         except ERRORS as exc:
-            raise translate_error(where, exc, responded=self._master is not None) from exc
+            raise translate_error(where, exc, settings, responded=self._master is not None) from exc
         finally:
             connection.disconnect()
         raise unavailable(where, "it monitors no master of that name. Check `SENTINEL MASTERS`", permanent=True)
