@@ -41,6 +41,15 @@ def describe_endpoint(settings: Mapping[str, Any]) -> str:
     return f"{host}:{port}/{database}"
 
 
+def hosts_in(settings: Mapping[str, Any]) -> list[str]:
+    """Return the names, addresses and socket directories that libpq connects to. A service's are unknown."""
+    hosts = settings.get("hostaddr") or settings.get("host")
+    if not hosts and (settings.get("service") or os.environ.get("PGSERVICE")):
+        return []
+    hosts = hosts or os.environ.get("PGHOSTADDR") or os.environ.get("PGHOST") or ""
+    return [host or "localhost" for host in hosts.split(",")]
+
+
 def describe_user(settings: Mapping[str, Any]) -> str:
     """Return the user that libpq logs in as, or the service that may name one. It is empty for libpq's default."""
     if settings.get("user"):

@@ -2,10 +2,33 @@
 
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from politics.ops.doctor.findings import Finding, advice, check_latency, connection_remedy, danger, fine
+
+SLOW_LOOKUP_SECONDS = 0.5
+"""The shortest default timeout of a store. A working name server responds much sooner."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreHost:
+    """Measurements of one host that a store's URL names.
+
+    Attributes:
+        name: A host name, an IP address or the path of a Unix socket.
+        is_local: Whether it leads to whichever host uses it, as `localhost` does.
+        lookup_seconds: How long it took to look the name up, or to fail to.
+    """
+
+    name: str
+    is_local: bool = False
+    lookup_seconds: float = 0.0
+
+    @property
+    def has_slow_lookup(self) -> bool:
+        """Whether the lookup alone could use up a timeout."""
+        return self.lookup_seconds >= SLOW_LOOKUP_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +43,7 @@ class StoreServer:
         swaps: Times of deliberately failing compare-and-swap requests, in seconds.
         leases: The number of stored leases; None if the store cannot list them.
         hints: Whether change notifications work; None if the store does not support them.
+        has_slow_lookup: Whether the notifications' connection may only have been waiting for a name lookup.
     """
 
     kind: str
@@ -30,6 +54,28 @@ class StoreServer:
     swaps: tuple[float, ...] = ()
     leases: int | None = None
     hints: bool | None = None
+    has_slow_lookup: bool = False
+
+
+def check_store_hosts(hosts: Sequence[StoreHost]) -> Iterator[Finding]:
+    """Yield the findings about the hosts in a store's URL."""
+    local = [host.name for host in hosts if host.is_local]
+    if local:
+        yield advice(
+            "store",
+            f"is at a loopback address or a local socket ({', '.join(local)}), so it serves this host only, unless "
+            "that leads to a proxy, a pooler or a cluster",
+            "if other hosts run the same jobs or take the same locks, make sure that they all reach one server. "
+            "Otherwise each host elects its own leader",
+        )
+    for host in hosts:
+        if host.has_slow_lookup:
+            yield advice(
+                "store",
+                f"looking up the name {host.name} takes {host.lookup_seconds:.1f} s. That delays every new "
+                "connection, so a health check may time out, and a leader that reconnects may lose its lease",
+                "check this host's DNS settings: its first name server may be down",
+            )
 
 
 def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
@@ -52,17 +98,24 @@ def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
             yield check_latency(server.kind, f"completes {what}", trips, ttl)
     generation = f", generation {server.generation}" if server.generation else ""
     yield fine(server.kind, f"is the store {server.identity}{generation}")
-    if server.hints:
-        yield fine(server.kind, "sends change notifications")
-    elif server.hints is not None:
-        missing = "change notifications do not arrive, so workers poll and handovers are slower"
-        remedy = "connect directly, bypassing any connection pooler or proxy"
-        if server.kind == "kubernetes":
-            remedy = "grant this account the verb `watch` on leases, or bypass any proxy"
-        yield advice(server.kind, missing, remedy)
+    if server.hints is not None:
+        yield _check_notifications(server)
     if server.leases is not None:
         leases = "1 lease" if server.leases == 1 else f"{server.leases} leases"
         yield fine(server.kind, f"stores {leases}")
+
+
+def _check_notifications(server: StoreServer) -> Finding:
+    if server.hints:
+        return fine(server.kind, "sends change notifications")
+    if server.has_slow_lookup:
+        untested = "change notifications could not be tested, because the name lookup is slow"
+        return advice(server.kind, untested, "fix the lookup, and run the doctor again")
+    missing = "change notifications do not arrive, so workers poll and handovers are slower"
+    remedy = "connect directly, bypassing any connection pooler or proxy"
+    if server.kind == "kubernetes":
+        remedy = "grant this account the verb `watch` on leases, or bypass any proxy"
+    return advice(server.kind, missing, remedy)
 
 
 def check_credential_provider(name: str, seconds: float, ttl: float) -> Finding:

@@ -99,6 +99,12 @@ def test_healthy_and_unreachable_servers_are_reported_separately(
     assert status == 1
 
 
+def test_store_on_loopback_is_advice(own_memcached: Memcached) -> None:
+    status, findings = doctor("--store", f"{own_memcached.url}?timeout=20")
+    assert status == 0
+    assert "loopback" in of_level("advice", findings, "store")
+
+
 def test_one_late_tick_is_inconclusive_but_a_slow_clock_is_a_danger() -> None:
     for moments, level in (((0.0, 1.0, 2.2, 3.2), Level.ADVICE), ((0.0, 1.1, 2.2, 3.3), Level.DANGER)):
         ticks = tuple(ClockTick(second, at, at + 0.01) for second, at in enumerate(moments))
