@@ -257,6 +257,7 @@ def test_threads_try_an_expired_token_once_while_the_provider_is_slow(
 
 @on_each_server
 @pytest.mark.nightly
+@pytest.mark.real_time(reason="a 2 s lease must outlast the wait for the provider, and a pause alone would end it")
 def test_hung_provider_costs_no_short_lease(account: Account, opened: Opened) -> None:
     observer = opened(account.admin_url)
     with Lock(account.user, store=opened(account.url), ttl=2) as term:
