@@ -1,6 +1,7 @@
 """ZooKeeper-specific behaviour: recreated nodes, restores, ACLs and watches. See also `test_ensembles.py`."""
 
 import contextlib
+import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -11,10 +12,10 @@ from kazoo.security import make_digest_acl
 
 from election import StoreUnavailable, open_register
 from election.register import Swap
-from tests.support.processes import free_port
+from tests.support.processes import ROOT, free_port, run
 from tests.support.registers import client, read_error, try_read
 from tests.support.servers.zookeeper import ZooKeeper, raw_client
-from tests.support.waiting import until
+from tests.support.waiting import SOON, until
 
 pytestmark = pytest.mark.xdist_group("zookeeper")
 
@@ -177,6 +178,37 @@ def test_repeated_watches_of_a_cell_share_one_server_watch(zookeeper: ZooKeeper)
 def watched(register: Any) -> Any:
     """Return kazoo's watches for the register's stream."""
     return register._listener._state.get().listener._stream._connection.client._data_watchers
+
+
+WAITING_PROGRAM = """
+{setup}
+import sys, threading
+from election import open_register
+
+register = open_register(sys.argv[1])
+notified = threading.Event()
+version = register.swap(sys.argv[2], b"1", None)
+hints = register.watch(sys.argv[2], notified.set)
+notified.wait()  # the watch is live. Under gevent, kazoo's wait must let this greenlet run
+version = register.swap(sys.argv[2], b"2", version)
+assert register.versions([sys.argv[2], "missing"]) == [version, None]
+register.close()
+"""
+SETUPS = {
+    "high descriptors": (
+        "import os, resource; resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))\nfor _ in range(1100): os.dup(2)"
+    ),
+    "gevent": "from gevent import monkey; monkey.patch_all()",
+    "gevent after import": "import election.stores.zookeeper; from gevent import monkey; monkey.patch_all()",
+    "no poll": "import select; del select.poll",
+    "no epoll per request": "import selectors; selectors.DefaultSelector = None",
+}
+
+
+@pytest.mark.parametrize("setup", SETUPS.values(), ids=SETUPS)
+def test_waiting_for_responses_works(zookeeper: ZooKeeper, setup: str, name: str) -> None:
+    url = f"{zookeeper.url}/waiting?timeout={SOON:g}"
+    run(sys.executable, "-c", WAITING_PROGRAM.format(setup=setup), url, name, cwd=ROOT)
 
 
 def test_each_client_uses_one_connection_and_the_limit_is_a_transient_error() -> None:

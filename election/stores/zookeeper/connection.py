@@ -4,6 +4,7 @@ import atexit
 import contextlib
 import logging
 import math
+import select
 import socket
 import threading
 import time
@@ -75,6 +76,24 @@ class _SingleConnectionHandler(SequentialThreadingHandler):  # type: ignore[misc
 
         thread: threading.Thread = super().spawn(run)
         return thread
+
+    def select(
+        self, readers: list[Any], writers: list[Any], errors: list[Any], timeout: float | None = None
+    ) -> tuple[list[Any], list[Any], list[Any]]:
+        """Wait like `select.select`. kazoo calls this several times per request, and would open an epoll each time."""
+        if not hasattr(select, "poll"):  # Windows
+            found: tuple[list[Any], list[Any], list[Any]] = super().select(readers, writers, errors, timeout)
+            return found
+        poller = select.poll()  # unlike `select.select`, it accepts descriptors above 1,023
+        for sock in readers:
+            poller.register(sock, select.POLLIN)
+        for sock in writers:  # kazoo never waits to read and to write at once
+            poller.register(sock, select.POLLOUT)
+        timeout_ms = None if timeout is None else 1000 * timeout
+        events = dict(poller.poll(timeout_ms))  # a closed connection counts as ready, so that kazoo sees its error
+        readable = [sock for sock in readers if sock.fileno() in events]
+        writable = [sock for sock in writers if sock.fileno() in events]
+        return readable, writable, []
 
     def create_connection(self, address: tuple[str, int], hostname: str | None = None, **_: Any) -> socket.socket:
         if self.sock is not None:
