@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from politics.peers.peer import Peer, describe_differing_jobs, disagreements, distinct_stores, have_one_url
 from politics.peers.rivals import rivals_among
+from politics.peers.splits import PREFIX_ADVICE, describe_stores
 from politics.peers.timing import REMEDIES
 
 MAX_LISTED_NAMES = 10  # names listed in one finding
@@ -96,14 +97,15 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
         yield from _check_timing(group, members)
         stores = sorted(distinct_stores(members))
         if len(stores) > 1:
-            places = "; ".join(f"{store}: {_processes_using(members, store)}" for store in stores)
+            places = describe_stores(members, limit=MAX_LISTED_NAMES)
             yield danger(
                 f"peers of {group}",
                 f"use {len(stores)} stores, each with its own leader (split brain): {places}",
                 _split_remedy(members),
             )
         elif rivals := rivals_among(members):
-            text = f"use separate stores, each with its own leader (split brain): {_processes(rivals)}"
+            places = describe_stores(rivals, limit=MAX_LISTED_NAMES)
+            text = f"use separate stores, each with its own leader (split brain): {places}"
             yield danger(f"peers of {group}", text, _split_remedy(members))
         elif stores and group in ours and ours[group] != stores[0]:
             elsewhere.setdefault(stores[0], []).append(group)
@@ -118,8 +120,10 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
 
 def _split_remedy(members: Sequence[Peer]) -> str:
     if have_one_url(members):
-        return "their URL leads to a different store on each host: point them all at one server"
-    return "configure the same store everywhere, or use different group names"
+        join = "their URL leads to a different store on each host: if they are one deployment, use one server"
+    else:
+        join = "if they are one deployment, give them the same store URL"
+    return f"{join}; if one is staging or a laptop, {PREFIX_ADVICE}"
 
 
 def _check_timing(group: str, members: Sequence[Peer]) -> Iterator[Finding]:

@@ -314,7 +314,7 @@ def test_doctor_findings_for_peers() -> None:
     (_, advice) = check_peers(others, dict.fromkeys((peer.group for peer in others), "memcached:2"))
     assert advice.subject.endswith("pork 09 and 2 more groups")  # merged into one finding
     level, text = worst([ALICE, BOB, apart], {})
-    assert (level, "memcached:2: carol:19" in text) == (Level.DANGER, True)
+    assert (level, "memcached:2 (carol:19)" in text) == (Level.DANGER, True)
     assert worst([], {}, "no network")[0] is Level.ADVICE
     many = [Peer(f"group {number:02}", "x", "h", 1) for number in range(12)]
     assert worst(many, {})[1].endswith("group 09 (1) and 2 more groups")
