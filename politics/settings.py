@@ -71,6 +71,7 @@ def _read_integer(variable: str) -> int:
     return int(text) if is_valid else 0
 
 
+# `unnamed` is a deprecated name. Type checkers see this alias, and at run time `__getattr__` returns it with a warning.
 if TYPE_CHECKING:
     unnamed = explain_default_store
 else:

@@ -46,8 +46,12 @@ def _unexpanded_error(variable: str, setting: str) -> BadURL:
 def check_endpoint(url: str, service: str) -> None:
     """Validate the `url=` of a registration. Credentials are neither checked nor quoted.
 
-    A path may contain a literal `$NAME`, such as MQTT's `$SYS`. So a variable in the path is only logged, unless it is
-    set in this process, or it is in upper case and has delimiters, like `${NAME}` or `%NAME%`.
+    A variable in the host or port is always an error. But a path may contain a literal `$NAME`, such as MQTT's `$SYS`.
+    So for a variable in the path, the first of these rules that fits applies:
+
+    1. It is set in this process, so it was meant to be expanded: an error.
+    2. It is in upper case and has delimiters, like `${NAME}` or `%NAME%`: an error.
+    3. It may be literal: a warning.
 
     Raises:
         BadURL: the URL, its host or its port is empty, or it contains an unexpanded variable.
@@ -66,7 +70,7 @@ def check_endpoint(url: str, service: str) -> None:
     for variable in OBVIOUS_VARIABLE.findall(_PERCENT_ENCODED.sub("", rest)):
         name = variable.strip("$%{}()")
         is_delimited = variable != f"${name}"  # such as `${NAME}` or `%NAME%`
-        if name in os.environ or (name.isupper() and is_delimited):
+        if name in os.environ or (name.isupper() and is_delimited):  # rules 1 and 2
             raise _unexpanded_error(variable, setting)
         log.warning("%s contains %s, which looks like an unexpanded variable", setting, variable)
 
@@ -89,7 +93,8 @@ def signing_secret(secret: str | bytes | None) -> bytes:
             log.warning("$POLITICS_SECRET is set but empty, so announcements are neither signed nor verified")
         elif secret and OBVIOUS_VARIABLE.fullmatch(secret):
             log.warning("$POLITICS_SECRET looks like an unexpanded variable, and is used literally")
-    # This is outside the block above, because the CLI reads the variable itself and passes its value as `secret`.
+    # The block above warns of a variable that a deployment did not fill in, and this one of quotes or spaces around it.
+    # It is separate so that it also covers the CLI, which reads the variable itself and passes its value as `secret`.
     if isinstance(secret, str) and secret == os.environ.get("POLITICS_SECRET"):
         warn_about_literal_secret("POLITICS_SECRET", secret)
     if isinstance(secret, str):

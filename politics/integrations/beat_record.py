@@ -4,10 +4,11 @@ Celery tracks a last-sent time per entry, and hundreds of those would not fit in
 sent in one total order: by instant, then by a digest of the entry's name. A single position in that order, about 100
 bytes, then describes every entry:
 
-    since_us          when the first beat started, which is the origin of all intervals
-    begun_us, at_us   every tick up to `begun` has been sent. The ticks in (`begun`, `at`] are the *current batch*
-    entry             within that batch, the entries with a digest up to this one have been sent
-    saved_us          every leader since this instant has saved each run in its row (see `beat_rows`)
+    since_us   when the first beat started, which is the origin of all intervals
+    begun_us   where the *current batch* begins, so every tick up to this instant has already been sent
+    at_us      where that batch ends: it holds the ticks in (`begun`, `at`]
+    entry      within that batch, the entries with a digest up to this one have been sent
+    saved_us   every tick after this instant was saved in its entry's row when it was sent (see `beat_rows`)
 
 Instants are Unix microseconds on the sender's wall clock.
 
@@ -40,7 +41,10 @@ class Position:
     at: int
     entry: str = ""
     saved: int = 0
-    """The value of `at` at the upgrade from version 0.4.0 or earlier, which saved runs late. 0 if there was none."""
+    """Every tick after this instant was saved in its row when it was sent. 0 means that all were.
+
+    Version 0.4.0 and earlier saved runs minutes later. So an upgrade from one of those sets this to its last `at`.
+    """
 
     @classmethod
     def first(cls, now: int) -> "Position":
@@ -76,6 +80,7 @@ class Position:
 
     def may_be_unsaved(self, tick: int) -> bool:
         """Return whether an older release has sent this tick, but may have stopped before saving it in its row."""
+        # That release sent the ticks up to `saved`, and had time to save all but the last few minutes of them.
         return self.saved - SAVE_DELAY_MICROSECONDS <= tick <= self.saved
 
     def covers(self, other: "Position") -> bool:

@@ -1,4 +1,9 @@
-"""Connections from a consumer to a coordinator, over the network or within the process."""
+"""Connections from a consumer to a coordinator, over the network or within the process.
+
+Both classes implement `Connection` in `consumer.py`, which has two attributes. `own` is whether the coordinator is in
+this process. `proof` tells how much longer the consumer may work on its items: as long as its session with a remote
+coordinator lasts, or as long as its own process holds the lease.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +48,9 @@ def worker_name() -> str:
 def query_coordinator(note: Mapping[str, Any], within: float) -> dict[str, Any] | None:
     """Query a leader for its `Coordinator.status`. Return None if it does not distribute items.
 
+    The result has `items` (the total), `done` (how many are finished) and `hands` (the numbers of the items that each
+    process is working on, by its `host:pid`).
+
     If the leader is unreachable, the result comes from its record: `done` is set, `items` is None and `hands` is empty.
 
     Args:
@@ -55,10 +63,13 @@ def query_coordinator(note: Mapping[str, Any], within: float) -> dict[str, Any] 
         return None
     if within:
         with contextlib.suppress(CoordinatorLost), coordinator_request(), Client(connect_timeout=within) as client:
+            # `Endpoint.look` serves `Coordinator.status`. Its name and keys are part of the wire protocol.
             status = client.call(Address.parse(address), "look", within=within)
-            hands = {sanitize_worker_name(name): [*map(int, items)] for name, items in status["hands"].items()}
+            items_by_worker = {
+                sanitize_worker_name(name): [*map(int, items)] for name, items in status["hands"].items()
+            }
             total = None if status["items"] is None else int(status["items"])
-            return {"items": total, "done": int(status["done"]), "hands": hands}
+            return {"items": total, "done": int(status["done"]), "hands": items_by_worker}
     return {"items": None, "done": progress.count(), "hands": {}}
 
 

@@ -1,4 +1,7 @@
-"""Tells `cancel` and `status` that a canceled job is still running, although its run is on record as ended.
+"""Tells `politics cancel` and `politics status` that a canceled job has not stopped.
+
+If a canceled job does not return within `grace`, the leader *abandons* it: it records the run as ended, and releases
+the lease. The job's thread runs on, because Python cannot kill it. From the run alone, a reader would think it stopped.
 
 The leader adds an order that names the run before it records the end, so a reader never sees the end without it. Orders
 outlast the term, even under older releases. The job's process removes the order when the job returns, or as it exits.
@@ -27,7 +30,9 @@ def mark_still_running(lease: LeaseTerm, run: int, write: Callable[[], bool]) ->
     """Add the order. `write` rewrites the lease record, and returns False if leadership has ended."""
     job = AbandonedJob(run, os.getpid(), own_tag())
     _still_running.get()[lease] = job
-    while read_abandoned(lease.orders.get(ABANDONED)) != job:  # an operator's command that lands first replaces ours
+    # `add_order` puts the order in `lease.orders`, so this normally runs once. But if `write` finds that an operator's
+    # command has landed first, it adopts that record's orders instead, and ours must be added again.
+    while read_abandoned(lease.orders.get(ABANDONED)) != job:
         lease.add_order(ABANDONED, list(job))
         if not write():
             return

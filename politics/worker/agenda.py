@@ -23,11 +23,13 @@ from politics.worker.run_age import with_run_age
 from politics.worker.slots import Cause, Failures, Slot, Turn, learn, may_be_lost, next_turn, schedule_retry
 from politics.worker.triggers import cancels, number_after_cancel, triggers_after
 
+# Keys of a lease record's orders (operator commands), which pass from leader to leader.
 TRIGGER = "trigger"
+"""The order with which `politics trigger` requests a run. See `triggers.py`."""
 CANCEL = "cancel"
+"""The order with which `politics cancel` stops a run. See `triggers.py`."""
 VOID = "void"
-"""Keys of a lease record's orders (operator commands), which pass from leader to leader. `politics trigger` and
-`politics cancel` request and stop a run (see `triggers.py`). `politics forget` writes a tick from a wrong clock."""
+"""The order with which `politics forget` discards a tick that a wrong clock has put in the future. See `is_void`."""
 RESUMED = "resumed"
 """The order that replaces a schedule's pause: when it ended, in Unix milliseconds on the operator's clock."""
 COMMAND_CHECK_SECONDS = 1.0
@@ -202,6 +204,12 @@ class SlotAgenda:
         return self._assign(orders, lost=False)
 
     def _assign(self, orders: Mapping[str, Any], *, lost: bool, crashed: bool = False) -> Assignment:
+        """Decide what runs now. `next_turn` explains `lost` and `crashed`.
+
+        `next_turn` decides what becomes of the known slot, and which slot is due. Steps 2 to 4 then apply the rest of
+        the pause and cancel rules. Each changes another part of `turn`: its number, whether it runs, and its reports.
+        """
+        # 1. Ask the pure function.
         now = self._clock.now()
         known = self._slot
         paused = bool(orders.get(PAUSED))
@@ -212,26 +220,28 @@ class SlotAgenda:
             rerun=self._rerun, lost=lost, crashed=crashed, paused=paused, triggered=triggered, canceled=canceled,
         )  # fmt: skip
 
+        # 2. Number a new slot past the last cancel order. The numbering restarts if the recorded slot is erased, and
+        #    that old order could then match an unrelated run.
         is_new_slot = known is None or turn.slot.number != known.number
         if is_new_slot:
-            # The numbering restarts if the recorded slot is erased. An old cancel order could then match the number of
-            # an unrelated run, so avoid that number.
             number = number_after_cancel(orders.get(CANCEL), turn.slot.number)
             turn = replace(turn, slot=replace(turn.slot, number=number))
 
-        # A paused group still records each slot as done, so that it stays on its grid.
+        # 3. Skip the slot if the group is paused, unless it was triggered. `next_turn` has only held back reruns and
+        #    retries. The slot is still recorded as done, so that the group stays on its grid.
         skipped_by_pause = paused and turn.run and not triggered
         if skipped_by_pause:
             turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
 
-        # Report what the decision means for the known slot.
+        # 4. Report what the decision means for the known slot.
         reports: tuple[SkippedWork, ...] = ()
         if known:
             label = f"iteration {known.number}"
             retry_reports = dropped_retry(label, known.attempts, turn.slot.attempts)
             drops_retry = bool(retry_reports)
             drops_rerun = known.number in turn.given_up
-            if canceled and (drops_retry or drops_rerun):  # report only the cancel, which is the reason
+            if canceled and (drops_retry or drops_rerun):
+                # Report only the cancel, which is the reason. A slot in `given_up` would get a second report.
                 reports = (SkippedWork.canceled(label, {"slot": known.number + 1}),)  # see `SkippedWork`
                 turn = replace(turn, given_up=tuple(number for number in turn.given_up if number != known.number))
             else:

@@ -24,7 +24,10 @@ MAX_TRIGGER_LENGTH = 64
 MAX_BACKFILL_ID_LENGTH = 16
 """A backfill's id is shorter, which leaves room for its tick."""
 SMALLEST_TICK_MS = 10**12
-"""A command with a larger number names a tick, from a time when the group had a schedule."""
+"""Tells the two meanings of a `cancel` command's number apart.
+
+Slots count up from 1, and a tick is a time in Unix milliseconds. This is a time in 2001, so a smaller number is a slot.
+"""
 
 
 class AbandonedJob(NamedTuple):
@@ -65,6 +68,7 @@ def cancels(command: object, run: int | None) -> bool:
 
 def number_after_cancel(command: object, number: int) -> int:
     """Return the number of a new slot that would be `number`: always past the slot that `command` has canceled."""
+    # A group that once had a schedule may still have the cancel of a tick. Do not move the slot past that huge number.
     if type(command) is int and number <= command < SMALLEST_TICK_MS:
         return command + 1
     return number

@@ -92,6 +92,7 @@ class Link:
         self.index = number
         """The server's position in the quorum, and so in each round's requests and responses. It never changes."""
         self.address = f"{host}:{port}"
+        """This text is hashed into the stored keys, so it must never change, not even to put IPv6 in brackets."""
         self.timeout = timeout
         self.prefix = key_prefix(self.address)
         self.number = 0

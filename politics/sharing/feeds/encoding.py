@@ -47,6 +47,7 @@ def pack_buffered(buffered: str) -> str:
     if type(buffered) is not JoinedLines:
         return buffered
     if "\\" in buffered:
+        # In JSON, a line's own backslash followed by "n" contains the escape for a newline, at which we cut below.
         return pack(buffered.split("\n"))
     # Three times faster, with the same result: encode all lines as one JSON string, and cut it at each newline.
     json_strings = json.dumps(buffered).replace("\\n", '","')
