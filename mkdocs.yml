@@ -56,6 +56,7 @@ nav:
           - Health checks, alerts, logs and the dashboard: docs/monitoring.md
           - Run history and tracing: docs/history.md
           - Troubleshoot a new setup: docs/first-day.md
+          - Refused workers and failed logins: docs/refusals.md
           - "On call: fix an alert or incident": docs/on-call.md
   - Advanced:
       - Split work into shards or buckets: docs/distributing-work.md
@@ -67,6 +68,7 @@ nav:
   - Reference:
       - Command-line reference: docs/cli.md
       - TokenWorker and Scheduler settings: docs/worker-reference.md
+      - Exceptions to catch: docs/exceptions.md
       - Prometheus metrics and events: docs/monitoring-reference.md
       - Python API:
           - docs/reference/politics.md
@@ -118,15 +120,15 @@ theme:
     - content.code.copy
   palette:
     - media: "(prefers-color-scheme)"
-      toggle: {icon: material/brightness-auto, name: Switch to light colours}
+      toggle: {icon: material/brightness-auto, name: Switch to light colors}
     - media: "(prefers-color-scheme: light)"
       scheme: default
       primary: indigo
-      toggle: {icon: material/brightness-7, name: Switch to dark colours}
+      toggle: {icon: material/brightness-7, name: Switch to dark colors}
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
       primary: indigo
-      toggle: {icon: material/brightness-4, name: Use the system colours}
+      toggle: {icon: material/brightness-4, name: Use the system colors}
 
 extra_css: [tools/wide.css]
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+import politics
 from election.events import EventKind
 from election.record import _FIELD_TYPES
 from politics import cli
@@ -130,10 +131,25 @@ def test_design_page_lists_exactly_the_record_fields() -> None:
 
 
 def test_every_worker_option_is_documented() -> None:
-    text = "".join((ROOT / page).read_text() for page in ("docs/worker-reference.md", "docs/schedules.md"))
+    text = (ROOT / "docs/worker-reference.md").read_text().partition("## Settings")[2].partition("\n## ")[0]
     rows = "".join(re.findall(r"^\| (`.*?) \|", text, re.M))
     missing = [name for name in WorkerOptions.__annotations__ if not re.search(rf"`{name}\b", rows)]
     assert missing == [], "add them to the table of settings in docs/worker-reference.md"
+
+
+def test_settings_page_names_every_variable_of_ours() -> None:
+    table = (ROOT / "docs/cli.md").read_text().partition("## Environment variables")[2].partition("\n## ")[0]
+    variables = re.findall(r"`POLITICS_\w+`", table)
+    assert "`POLITICS_STORE`" in variables
+    text = (ROOT / "docs/worker-reference.md").read_text()
+    assert [variable for variable in variables if variable not in text] == []
+
+
+def test_every_exported_exception_is_documented() -> None:
+    exported = {name: getattr(politics, name) for name in politics.__all__}
+    errors = [name for name, value in exported.items() if isinstance(value, type) and issubclass(value, Exception)]
+    text = (ROOT / "docs/exceptions.md").read_text()
+    assert [name for name in errors if f"`{name}`" not in text] == [], "add them to docs/exceptions.md"
 
 
 RUNNER = """
