@@ -6,11 +6,13 @@ import contextlib
 import inspect
 import logging
 import os
+import re
 import socket
 import threading
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import partial
+from typing import NamedTuple
 from urllib.parse import SplitResult, urljoin, urlsplit
 
 from discovery.errors import BadTime, BadURL
@@ -26,6 +28,10 @@ MAX_CHECK_SECONDS = 86_400.0
 """The upper limit for both the interval and the timeout."""
 STARTUP_POLL_SECONDS = 0.25
 """How often a new monitor retries a server that is not listening yet, or looks for clients that wait for its caller."""
+HUNG_AFTER_TIMEOUTS = 3
+"""After how many timeouts of one check the log says that checking has stopped."""
+MAX_STARTUP_WARNINGS = 3
+"""How many kinds of failure are logged between a refused connection at start-up and the first pass."""
 NOT_CHECKED_YET = "waiting for the first health check"
 log = logging.getLogger("discovery")
 
@@ -46,6 +52,13 @@ class _Health(Enum):
     UNCHECKED = auto()
     HEALTHY = auto()
     UNHEALTHY = auto()
+
+
+class _FailureKind(NamedTuple):
+    """A failure without the details that may change with every check. `name` is e.g. a class or an HTTP status."""
+
+    name: str
+    is_refusal: bool
 
 
 class HealthMonitor:
@@ -79,19 +92,22 @@ class HealthMonitor:
         self._timeout = to_seconds(timeout, "check_timeout", positive=True, maximum=MAX_CHECK_SECONDS, error=BadTime)
         check_number(failures, "check_failures", minimum=1, integer=True, error=ValueError)
         self._service = service
-        self._probe = _make_probe(check, url, self._timeout, authority)
-        self._is_address = isinstance(check, str)
+        target = _parse_check(check, url)
+        self._probe = _make_probe(target, self._timeout, authority)
+        self._address = target.geturl() if isinstance(target, SplitResult) else ""  # empty for a function
         self._failure_limit = failures
         self._health = _Health.UNCHECKED
         self._reason = NOT_CHECKED_YET  # the text to announce
         self._failures = 0  # consecutive ones
         self._has_passed = False  # ever; until then, a refused connection may mean that the server is still starting
+        self._startup_failures: set[_FailureKind] = set()  # the kinds that were logged before the first pass
+        self._is_hang_logged = False  # since the last check that finished in time
         self._subscriber: Callable[[str], object] = lambda reason: None
         self._checked = threading.Event()  # set by the first result
         self._stopped = threading.Event()
         self._lock = threading.Lock()
 
-    def start(self) -> str:
+    def start(self, after_pass: Callable[[str], object]) -> str:
         """Start checking, and return the result of the first check: why it failed, or an empty string.
 
         Returns `NOT_CHECKED_YET` if the check may be waiting for the caller. A web worker that registers during its
@@ -99,10 +115,15 @@ class HealthMonitor:
         that connects to it would wait for `register`, and `register` for the check. The sign of this is a connection
         in the backlog of one of this process's sockets. Without /proc, any slow check of an address is assumed to be
         waiting like that.
+
+        Args:
+            after_pass: called on the monitor's thread with the check's URL, after each pass. It is never called if
+                the check is a function.
         """
-        threading.Thread(target=self._run, name=f"health check of {self._service}", daemon=True).start()
+        name = f"health check of {self._service}"
+        threading.Thread(target=self._run, args=(after_pass,), name=name, daemon=True).start()
         while not self._checked.wait(STARTUP_POLL_SECONDS):
-            if _has_waiting_clients(default=self._is_address):
+            if _has_waiting_clients(default=bool(self._address)):
                 break
         return self._reason
 
@@ -116,10 +137,15 @@ class HealthMonitor:
         """Stop checking, without waiting for a check that is running."""
         self._stopped.set()
 
-    def _run(self) -> None:
+    def _run(self, after_pass: Callable[[str], object]) -> None:
         while not self._stopped.is_set():
             refused = isinstance(self._check(), ConnectionRefusedError)  # `_check` also records the result
-            is_starting = refused and self._is_address and not self._has_passed
+            if self._address and not self._failures and not self._stopped.is_set():
+                try:
+                    after_pass(self._address)
+                except Exception as exc:  # noqa: BLE001 - the checks must go on
+                    log.debug("cannot probe %s: %s", self._service, exc)
+            is_starting = refused and self._address and not self._has_passed
             pause = min(self._interval, STARTUP_POLL_SECONDS) if is_starting else self._interval
             self._stopped.wait(pause)
 
@@ -135,9 +161,13 @@ class HealthMonitor:
         overdue = threading.Event()
 
         def record_timeouts() -> None:
+            timeouts = 0
             while not finished.wait(self._timeout) and not self._stopped.is_set():
                 overdue.set()
                 self._record_failure(timed_out)
+                timeouts += 1
+                if timeouts == HUNG_AFTER_TIMEOUTS:
+                    self._log_hang()
 
         timer = threading.Thread(target=record_timeouts, name="health check timer", daemon=True)
         timer.start()
@@ -150,13 +180,29 @@ class HealthMonitor:
         timer.join()
         if overdue.is_set():  # the timer has recorded it
             return error
+        self._is_hang_logged = False
         if uptime() - started >= self._timeout:  # too slow, but it finished before the timer got to run
             self._record_failure(timed_out)
         elif reason:
-            self._record_failure(_printable(reason))
+            self._record_failure(reason)
         else:
             self._record_pass()
         return error
+
+    def _log_hang(self) -> None:
+        if self._is_hang_logged:
+            return
+        self._is_hang_logged = True
+        if self._address:
+            advice = "Check an address that resolves and responds quickly"
+        else:
+            advice = "Give the function's network calls and other waits a timeout"
+        log.warning(
+            "%s: its health check has hung for %g s, and no other check runs until that call returns. %s",
+            self._service,
+            HUNG_AFTER_TIMEOUTS * self._timeout,
+            advice,
+        )
 
     def _record_pass(self) -> None:
         with self._lock:
@@ -167,15 +213,25 @@ class HealthMonitor:
         if has_recovered:
             log.warning("%s is healthy, so lookups include it", self._service)
 
-    def _record_failure(self, reason: str) -> None:
+    def _record_failure(self, full_reason: str) -> None:
+        kind = _failure_kind(full_reason)
+        reason = _printable(full_reason)
         with self._lock:
             self._failures += 1
             if self._health is _Health.HEALTHY and self._failures < self._failure_limit:
                 return
-            starts_failing = self._health is not _Health.UNHEALTHY and not self._stopped.is_set()
+            is_stopped = self._stopped.is_set()
+            starts_failing = self._health is not _Health.UNHEALTHY
+            has_new_cause = not self._has_passed and _is_new_cause(kind, self._startup_failures)
+            if self._health is _Health.UNCHECKED or has_new_cause:
+                self._startup_failures.add(kind)
             self._set_health(_Health.UNHEALTHY, reason)
+        if is_stopped:
+            return
         if starts_failing:
             log.warning("%s is unhealthy, so lookups skip it: %s", self._service, reason)
+        elif has_new_cause:
+            log.warning("%s is still unhealthy, now for another reason: %s", self._service, reason)
 
     def _set_health(self, health: _Health, reason: str = "") -> None:
         """Store a result, and tell the subscriber if it is new. The caller holds the lock."""
@@ -187,15 +243,35 @@ class HealthMonitor:
             self._subscriber(reason)
 
 
-def _make_probe(
-    check: Check, url: str | None, timeout: float, authority: str | os.PathLike[str] | None
-) -> Callable[[], str]:
-    """Return a function that runs the check once. It fails by raising or by returning a reason."""
+def _failure_kind(reason: str) -> _FailureKind:
+    status = re.match(r"HTTP \d+", reason)
+    name = status[0] if status else reason.partition(":")[0]
+    # This goes by the text, because client libraries wrap `ConnectionRefusedError` in classes of their own.
+    return _FailureKind(name, is_refusal="refused" in reason.lower())
+
+
+def _is_new_cause(kind: _FailureKind, logged: set[_FailureKind]) -> bool:
+    """Return whether to log another kind of failure at start-up, given the kinds that were logged.
+
+    A refused connection only says that the server had not started yet, and so must not be the log's last word.
+    """
+    was_refused = any(earlier.is_refusal for earlier in logged)
+    return was_refused and kind not in logged and len(logged) < MAX_STARTUP_WARNINGS
+
+
+def _parse_check(check: Check, url: str | None) -> Callable[[], object] | SplitResult:
+    """Return the function to call, or the address to connect to."""
     if inspect.iscoroutinefunction(check):
         raise TypeError("check= cannot be an async function. Use a regular function or a health check URL")
     if not (callable(check) or isinstance(check, str)):
         raise TypeError(f"check= must be a function or an address, not {check!r:.100}. Pass the function uncalled")
-    target = check if callable(check) else _parse_address(check, url)
+    return check if callable(check) else _parse_address(check, url)
+
+
+def _make_probe(
+    target: Callable[[], object] | SplitResult, timeout: float, authority: str | os.PathLike[str] | None
+) -> Callable[[], str]:
+    """Return a function that runs the check once. It fails by raising or by returning a reason."""
     if isinstance(target, SplitResult) and target.scheme != "tcp":
         from discovery.registry.http_check import HTTPCheck  # urllib is slow to import
 

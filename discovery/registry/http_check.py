@@ -10,12 +10,15 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import SplitResult, quote, unquote_to_bytes, urlsplit
 
 from discovery.errors import BadURL
+from discovery.registry.local_urls import local_url
 from election.runtime.forks import no_fork
 
 MAX_BODY_BYTES = 1 << 20
 """How much of a response is read. Servers log an error if the client hangs up earlier."""
 MAX_INTERIM_RESPONSES = 100
 _ENDLESS_TYPES = ("text/event-stream", "multipart/x-mixed-replace")
+_WRONG_HOST_STATUSES = (400, 421)
+"""How servers reject a `Host` header, as Django does if it is not in `ALLOWED_HOSTS`."""
 _HEADERS = {"User-Agent": "politics-health-check", "Accept": "*/*"}
 
 
@@ -58,7 +61,7 @@ class HTTPCheck:
         ):
             opener.add_handler(handler)
         try:
-            reason = self._get(opener)
+            reason = self._get(opener, hops)
         except (OSError, HTTPException) as exc:
             error = exc
             if isinstance(exc, URLError) and isinstance(exc.reason, OSError):  # urllib wraps a socket's error
@@ -70,11 +73,13 @@ class HTTPCheck:
             return f"redirected to {hops.urls[-1]}: {reason}"
         return reason
 
-    def _get(self, opener: request.OpenerDirector) -> str:
+    def _get(self, opener: request.OpenerDirector, hops: "_Hops") -> str:
         try:
             response = opener.open(request.Request(self._url.geturl(), headers=_HEADERS), timeout=self._timeout)
         except HTTPError as exc:
             with exc:
+                if exc.code in _WRONG_HOST_STATUSES:
+                    return f"HTTP {exc.code} {exc.reason} {_explain_host(hops.urls[-1])}"
                 if exc.code not in range(300, 400):
                     return f"HTTP {exc.code} {exc.reason}"
                 if "Location" in exc.headers:
@@ -147,6 +152,16 @@ class _Hops(request.BaseHandler):
         return hop
 
     https_request = http_request
+
+
+def _explain_host(url: str) -> str:
+    """Return the `Host` that a request for `url` has, and advice that is short enough to be announced."""
+    local = local_url(url)
+    if local and local.wildcard:  # allowing it would pass the check, but clients send another one
+        advice = "Register an address that the server allows"
+    else:
+        advice = "Does the server allow that host?"
+    return f"for Host {urlsplit(url).netloc}. {advice}"
 
 
 def _origin(url: SplitResult) -> tuple[str | None, str, int]:

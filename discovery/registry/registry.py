@@ -43,6 +43,7 @@ from discovery.registry.transport import MulticastTransport, OfferTransport, Pro
 from discovery.registry.upkeep import keep_up
 from discovery.registry.url import check_name, default_app
 from discovery.registry.view import ServiceView
+from discovery.registry.wildcard_probe import WildcardProbe
 from discovery.remote.auth import KeySetting
 from discovery.remote.proxy import validate_timeout
 from discovery.remote.security import TLS, Access
@@ -243,7 +244,8 @@ class Registry(ServiceConsumer):
                 redirects. `tcp://host:port` needs a connection. `register` waits for the first result, unless the
                 check is waiting for this process to accept its connection.
             check_interval: seconds between health checks.
-            check_timeout: seconds after which a health check counts as failed.
+            check_timeout: seconds after which a health check counts as failed. A function is not interrupted, and no
+                other check runs until it returns.
             check_failures: how many consecutive checks must fail before lookups skip a healthy service.
             check_authority: a PEM file with the CA that an HTTPS check trusts, instead of the system's CAs.
             term: register as the leader, until `term.lost` is set. Among the providers that pass a term, lookups use
@@ -276,7 +278,10 @@ class Registry(ServiceConsumer):
         fence = term.fence if term else 0
         draft = replace(draft, unique=not is_shared, fence=fence)
         try:
-            unhealthy = monitor.start() if monitor else None
+            unhealthy = None
+            if monitor:
+                probe = WildcardProbe(draft.service_url, url or "", lambda: self._server.hosts)
+                unhealthy = monitor.start(probe.after_pass)
             mine = self._claim(draft, target, expires, unhealthy)
             keep_up(self._publisher, mine, monitor, term, records)
         except BaseException:
@@ -313,7 +318,7 @@ class Registry(ServiceConsumer):
         never return them.
 
         Raises:
-            BadAnnouncement: the type is invalid.
+            BadAnnouncement: the type is invalid, or is a subtype.
             MulticastUnavailable: this host has no multicast.
         """
         self._check_open()

@@ -29,6 +29,8 @@ class Site(BaseHTTPRequestHandler):
             threading.Event().wait(2 * STARTUP_POLL_SECONDS)
         status, headers = {
             "/down": (503, {}),
+            "/400": (400, {}),
+            "/421": (421, {}),
             "/to": (307, {"Location": query, "Set-Cookie": "seen=1"}),
             "/loop": (302, {"Location": "/loop"}),
             "/cookie": (200 if self.headers["Cookie"] == "seen=1" else 403, {}),
@@ -88,6 +90,30 @@ def test_http_check_is_an_ordinary_request_without_a_proxy(registry, monkeypatch
         assert expected in reason(registry) if expected else not reason(registry)
 
 
+@pytest.mark.parametrize("path", ["/400", "/421", "/to?http://localhost:{port}/400"])
+def test_rejected_check_names_the_host_that_it_sent(registry, path):
+    sent = []
+
+    class Recording(Site):
+        def do_GET(self):
+            sent.append(self.headers["Host"])
+            super().do_GET()
+
+    server = HTTPServer((LOOPBACK, 0), Recording)
+    with serving(server) as address:
+        registry.register("Api", url=URL, check=f"http://u:secret@{address}{path.format(port=server.server_port)}")
+        assert f"Host {sent[-1]}" in reason(registry)
+        assert "secret" not in reason(registry)
+
+
+def test_rejected_wildcard_host_is_not_to_be_allowed(registry):
+    server = HTTPServer((LOOPBACK, 0), Site)
+    with serving(server):
+        registry.register("Api", url=f"http://0.0.0.0:{server.server_port}", check="/400")
+        assert "Host 0.0.0.0" in reason(registry)
+        assert "Register" in reason(registry)
+
+
 def test_https_check_trusts_the_given_authority(registry, tmp_path):
     make_certificates(tmp_path)
     server, context = HTTPServer((LOOPBACK, 0), Site), TLS(tmp_path / "server.pem", tmp_path / "server.key")
@@ -127,6 +153,70 @@ def test_check_that_hangs_reaches_the_threshold(registry):
     until(lambda: "longer than" in reason(registry))
     released.set()
     until(lambda: not reason(registry))
+
+
+def test_hung_check_is_logged_once_and_not_called_again(registry, own_log):
+    calls, returns = queue.SimpleQueue(), queue.SimpleQueue()
+
+    def check():
+        calls.put(None)
+        return returns.get()
+
+    def warnings():
+        return sum("hung" in message for message in own_log.messages)
+
+    # The threshold makes it possible to wait for ten timeouts.
+    returns.put(True)
+    registry.register("Api", url=URL, check=check, check_failures=10, check_interval=0.01, check_timeout=0.2)
+    try:
+        for hang in (1, 2):
+            until(lambda hang=hang: calls.qsize() == 2 * hang)
+            until(lambda hang=hang: warnings() >= hang and reason(registry))
+            assert (warnings(), calls.qsize()) == (hang, 2 * hang)
+            returns.put(True)  # too late to count
+            returns.put(True)
+    finally:
+        registry.unregister("Api")
+        returns.put(True)
+
+
+REFUSED = ConnectionRefusedError(111, "Connection refused")
+
+
+@pytest.mark.parametrize(
+    ("errors", "logged"),
+    [
+        ([REFUSED, REFUSED, KeyError("first"), KeyError("second")], ["refused", "first"]),
+        ([OSError("Connection refused"), OSError("wrong password")], ["refused", "password"]),
+        ([REFUSED, KeyError("crash")] * 5, ["refused", "crash"]),
+        ([REFUSED, KeyError("booting"), ValueError("lasting"), OSError(), EOFError()], ["refused", "boot", "lasting"]),
+        ([KeyError("first"), ValueError("second")], ["first"]),
+        ([REFUSED, None, REFUSED, KeyError("later")], ["refused", "refused"]),
+    ],
+)
+def test_failure_after_a_refused_start_is_logged_but_a_changing_one_is_not(registry, own_log, errors, logged):
+    remaining, finished = list(errors), threading.Event()
+
+    def check():
+        if not remaining:
+            finished.set()
+        elif error := remaining.pop(0):
+            raise error
+
+    registry.register("Api", url=URL, check=check, check_interval=0.01, check_timeout=DEADLINE)
+    assert finished.wait(DEADLINE)
+    messages = [message for message in own_log.messages if "unhealthy" in message]
+    assert len(messages) == len(logged), messages
+    assert all(keyword in message for keyword, message in zip(logged, messages, strict=True))
+
+
+def test_server_that_starts_late_and_rejects_the_check_is_logged(registry, own_log):
+    server = HTTPServer((LOOPBACK, 0), Site, bind_and_activate=False)
+    server.server_bind()
+    registry.register("Api", url=f"http://{LOOPBACK}:{server.server_port}", check="/400", check_timeout=DEADLINE)
+    server.server_activate()
+    with serving(server):
+        until(lambda: "HTTP 400" in own_log.text)
 
 
 @pytest.mark.parametrize("kind", ["path", "function", "not listening"])
