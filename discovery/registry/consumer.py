@@ -11,6 +11,7 @@ from discovery._compat.arguments import positional_duration
 from discovery.errors import BadTime, ServiceOnLoan
 from discovery.registry.finder import Finder
 from discovery.registry.lending.borrowing import Borrowing
+from discovery.registry.lending.own_loans import LoanEntry
 from discovery.registry.lending.rules import DEFAULT_TTL_SECONDS
 from discovery.registry.lending.waiter import Terms
 from discovery.registry.loan import Grant, Loan
@@ -18,7 +19,6 @@ from discovery.registry.offer import Provider, Service
 from discovery.registry.url import ServiceQuery
 from discovery.registry.view import ServiceView, Wanted
 from discovery.registry.watch import ProviderWatch, Watch
-from discovery.remote.cancellation import Wakeup
 from discovery.remote.threads import BlockingOperation
 from discovery.tuples.entry import seconds_or_forever
 from discovery.tuples.template import Fields
@@ -180,6 +180,8 @@ class ServiceConsumer:
         the last renewal. If the service is a pool, you get any matching device that is free, or else the first that
         becomes free at any owner. Waiters are served in arrival order, and keep waiting when an owner restarts.
 
+        Loans are not reentrant. If you have to wait while you hold a matching device, this logs one warning.
+
         Args:
             url: a `distributed://` URL, or the name of a service in any app. `?key=value` filters by metadata.
             interface: as for `lookup`.
@@ -203,10 +205,10 @@ class ServiceConsumer:
         length = total_seconds(ttl, "ttl", error=BadTime)
         caller = self._borrowing.caller_id()  # now, because `async with` acquires on a thread of its own
 
-        def acquire(wakeup: Wakeup) -> Grant:
+        def acquire(entry: LoanEntry) -> Grant:
             name = holder or f"{socket.gethostname()[:MAX_HOST_LENGTH]}:{os.getpid()}"
             terms = Terms(wanted, url, length, seconds_or_forever(timeout), name, client_id=f"{caller}/{name}")
-            return self.start()._borrowing.acquire(terms, wakeup)
+            return self.start()._borrowing.acquire(terms, entry)
 
         return Loan(url, length, acquire)
 

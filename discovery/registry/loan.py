@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
 
 from discovery.errors import CallTimeout, LoanLost, NoSuchObject, RequestCanceled
 from discovery.registry.lending.failed_calls import as_loan_lost, is_failed_call
+from discovery.registry.lending.own_loans import BorrowerIdentity, LoanEntry, holding
 from discovery.registry.lending.rules import guaranteed_until
 from discovery.registry.offer import Provider
 from discovery.remote.address import Address
@@ -80,7 +81,7 @@ class Loan(Generic[T]):
         reason: why the loan was lost.
     """
 
-    def __init__(self, name: str, ttl: float, opened: Callable[[Wakeup], Grant]) -> None:
+    def __init__(self, name: str, ttl: float, opened: Callable[[LoanEntry], Grant]) -> None:
         self.name = name
         self.ttl = ttl
         self._acquire = opened
@@ -122,22 +123,25 @@ class Loan(Generic[T]):
         self._wakeup.cancel()
 
     def __enter__(self) -> T:
+        return self._enter(LoanEntry(BorrowerIdentity.current()))
+
+    def _enter(self, entry: LoanEntry) -> T:
         if not self._in_use.acquire(blocking=False):
             raise RuntimeError(f"This loan of {self.name} is already in use. Call borrow() for each `with` block")
         try:
-            return self._start(self._wait_for_grant())
+            return self._start(entry, self._wait_for_grant(entry))
         except BaseException:
             self._in_use.release()
             raise
 
-    def _wait_for_grant(self) -> Grant:
-        self._wakeup = Wakeup()
+    def _wait_for_grant(self, entry: LoanEntry) -> Grant:
+        self._wakeup = entry
         on_cancel(self._wakeup.cancel)  # a canceled task ends only this entry
         if self._is_canceled:  # checked after the swap, because `cancel` may have reached only the old wakeup
             self._wakeup.cancel()
-        return self._acquire(self._wakeup)
+        return self._acquire(entry)
 
-    def _start(self, grant: Grant) -> T:
+    def _start(self, entry: LoanEntry, grant: Grant) -> T:
         """Replace the state of any earlier loan, and start renewing this one."""
         target = grant.target
         self.provider = grant.provider
@@ -152,7 +156,7 @@ class Loan(Generic[T]):
         self.reason = ""
         self.lost.clear()
         self._returned.clear()
-        self._thread = threading.Thread(target=self._renew_until_returned, name="loan", daemon=True)
+        self._thread = threading.Thread(target=self._hold, args=(entry, grant.provider), name="loan", daemon=True)
         try:
             self._thread.start()
         except BaseException:  # out of threads
@@ -212,7 +216,8 @@ class Loan(Generic[T]):
         self._stream.drop()
 
     async def __aenter__(self) -> Any:
-        entering = BlockingOperation(self.__enter__)
+        entry = LoanEntry(BorrowerIdentity.current())  # here, because the wait has a thread of its own
+        entering = BlockingOperation(lambda: self._enter(entry))
         try:
             return for_asyncio(await entering.result())
         except BaseException as exc:
@@ -227,7 +232,7 @@ class Loan(Generic[T]):
         """Return the loan, as `__exit__` does. Cancellation is deferred until the owner has it back.
 
         Args:
-            entering: None if the loan has been entered. Otherwise the result of an `__enter__` that may still be
+            entering: None if the loan has been entered. Otherwise the result of an `_enter` that may still be
                 running, which is waited for. If that fails, there is no loan to return.
         """
 
@@ -238,6 +243,10 @@ class Loan(Generic[T]):
         returning = BlockingOperation(give_back)
         if kind is not GeneratorExit:  # a coroutine that is being closed cannot wait
             await returning.shielded_result()
+
+    def _hold(self, entry: LoanEntry, device: Provider) -> None:
+        with holding(entry, device):
+            self._renew_until_returned()
 
     def _renew_until_returned(self) -> None:
         try:

@@ -1,14 +1,10 @@
 """Passes the loans of enclosing `politics borrow` commands to `politics call` and `lookup`, through the environment."""
 
-import contextlib
 import json
-import os
-from typing import Any
 
 from discovery.registry import Loan
+from discovery.registry.lending.own_loans import LOANS_VARIABLE, enclosing_loans
 from discovery.registry.url import ServiceQuery, selectors
-
-LOANS_VARIABLE = "POLITICS_LOANS"
 
 
 def loan_variables(loan: Loan) -> dict[str, str]:
@@ -17,7 +13,7 @@ def loan_variables(loan: Loan) -> dict[str, str]:
     app, name = loan.provider.service[:2]
     metadata = selectors(loan.provider.device, loan.provider.metadata.items())
     this_loan = [app, name, metadata, loan.address]
-    loans = [this_loan, *_enclosing_loans()]
+    loans = [this_loan, *enclosing_loans()]
     return {
         "POLITICS_SERVICE": loan.address,
         "POLITICS_DEVICE": loan.provider.device,
@@ -28,15 +24,9 @@ def loan_variables(loan: Loan) -> dict[str, str]:
 def borrowed_address(url: str) -> str | None:
     """Return the address of the innermost enclosing loan that matches a service URL or name."""
     query = ServiceQuery.parse(url)
-    for loan in _enclosing_loans():
+    for loan in enclosing_loans():
         match loan:
             case [app, query.service, dict(metadata), str(address)] if query.app in (None, app):
                 if all(metadata.get(key) == value for key, value in query.metadata):
                     return address
     return None
-
-
-def _enclosing_loans() -> list[Any]:
-    with contextlib.suppress(ValueError, TypeError):
-        return list(json.loads(os.environ.get(LOANS_VARIABLE, "[]")))
-    return []

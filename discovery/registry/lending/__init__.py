@@ -9,6 +9,7 @@
 | `lender` | owner | the methods that borrowers call |
 | `waiter` | borrower | queues at every owner and takes the first device |
 | `borrowing` | borrower | starts waiters, returns lost loans and queries owners |
+| `own_loans` | borrower | notices a wait for a device that the borrower holds itself |
 | `failed_calls` | borrower | turns the error of a call on a lost loan into `LoanLost` |
 
 Users hold a `Loan`, which is in `discovery.registry.loan`. docs/proof.md explains why there are never two borrowers.

@@ -17,13 +17,13 @@ from weakref import WeakKeyDictionary
 
 from discovery.errors import ConnectionLost, ServiceOnLoan
 from discovery.registry.lending.lender import check_ttl, printable_holder
+from discovery.registry.lending.own_loans import LoanEntry
 from discovery.registry.lending.waiter import RETRY_SECONDS, LoanWaiter, Reservation, Terms
 from discovery.registry.loan import Grant
 from discovery.registry.offer import Offer, Provider, remote_address
 from discovery.registry.transport import OfferTransport
 from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
-from discovery.remote.cancellation import Wakeup
 from discovery.remote.client import RESPONSE_GRACE_SECONDS, Client
 from election.clock import uptime
 
@@ -68,10 +68,10 @@ class Borrowing:
                 task_number = self._task_numbers.setdefault(task, next(self._unused_numbers))
         return f"{self._registry_id}/{threading.get_native_id()}/{task_number}"
 
-    def acquire(self, terms: Terms, wakeup: Wakeup) -> Grant:
+    def acquire(self, terms: Terms, entry: LoanEntry) -> Grant:
         """Wait for a loan. See `Registry.borrow`."""
         check_ttl(terms.ttl)
-        waiter = LoanWaiter(self._view, self._client, terms, wakeup, self._listening_since)
+        waiter = LoanWaiter(self._view, self._client, terms, entry, self._listening_since)
         try:
             reservation, requested_at = waiter.wait(lambda: self._transport.where)
         except ServiceOnLoan:

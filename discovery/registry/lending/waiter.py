@@ -7,6 +7,7 @@ owner, so nothing is polled over the network.
 
 from __future__ import annotations
 
+import logging
 import random
 import threading
 from collections.abc import Callable, Sequence
@@ -26,6 +27,7 @@ from discovery.errors import (
 )
 from discovery.registry.lending import rules
 from discovery.registry.lending.lender import CLIENT_PREFIX
+from discovery.registry.lending.own_loans import LoanEntry, explain_own_loan
 from discovery.registry.offer import Offer, remote_address
 from discovery.registry.view import ServiceView, Wanted
 from discovery.remote.address import Address
@@ -40,6 +42,7 @@ RETRY_SECONDS = 0.5
 """The delay before a failed request is repeated."""
 CONFIRM_TIMEOUT_SECONDS = 5.0
 _TRANSIENT_ERRORS = (ConnectionLost, ServiceNotFound, NoSuchObject, LoanLost)
+log = logging.getLogger("discovery")
 
 
 @dataclass(frozen=True)
@@ -157,11 +160,15 @@ class LoanRequest:
 class LoanWaiter:
     """One attempt to borrow. `listening_since` is when the registry started to discover services."""
 
-    def __init__(self, view: ServiceView, client: Client, terms: Terms, wakeup: Wakeup, listening_since: float) -> None:
+    def __init__(
+        self, view: ServiceView, client: Client, terms: Terms, entry: LoanEntry, listening_since: float
+    ) -> None:
         self._view = view
         self._client = client
         self._terms = terms
-        self._wakeup = wakeup
+        self._wakeup: Wakeup = entry
+        self._borrower = entry.borrower
+        self._has_warned = False
         self._started_at = uptime()
         self._listening_since = listening_since
         self._requests: dict[str, LoanRequest] = {}  # the latest one, by owner ID
@@ -197,6 +204,8 @@ class LoanWaiter:
                         self._owner_responded = True
                     deadline = self._deadline()
                     self._send(owners, now, deadline)
+                    if not self._has_warned and self._has_to_wait(owners, now):
+                        self._warn_of_own_loan(owners)
 
                     # 3. Give up, or sleep until a request finishes or the offers change.
                     if now >= deadline and not self._is_trying(owners):
@@ -208,6 +217,21 @@ class LoanWaiter:
         finally:
             for request in self._requests.values():
                 request.close()
+
+    def _has_to_wait(self, owners: dict[str, list[Offer]], now: float) -> bool:
+        """Return whether the borrower is willing to wait, and no device is free, even at an owner not yet heard of."""
+        knows_all_owners = now >= self._listening_since + rules.DISCOVERY_SECONDS
+        if not self._terms.timeout or not knows_all_owners or self._is_trying(owners):
+            return False
+        return all(offer.on_loan or offer.unhealthy for offers in owners.values() for offer in offers)
+
+    def _warn_of_own_loan(self, owners: dict[str, list[Offer]]) -> None:
+        """Warn if the borrower holds one of the devices itself. The wait goes on, because another may become free."""
+        on_loan = [offer for offers in owners.values() for offer in offers if offer.on_loan]
+        explanation = explain_own_loan(self._borrower, on_loan)
+        if explanation:
+            self._has_warned = True
+            log.warning("waiting for %s, although %s", self._terms.url, explanation)
 
     def _timeout_error(self, owners: dict[str, list[Offer]], where: str) -> Exception:
         """Return the error that best explains why the wait has failed. Each of `owners` must have a request."""
