@@ -77,6 +77,12 @@ class Finder:
         self._probed: set[Server] = set()  # the servers that have a probe thread
         self._losses = 0  # how often `forget` has lost any server; see the module's docstring
 
+    def __reduce__(self) -> str:
+        raise TypeError(
+            "A proxy from a Registry cannot be pickled. Pass the service's distributed:// URL to the other process, "
+            "and look it up there"
+        )
+
     def receive(self, offer: Offer, source: str, verified: bool) -> None:
         """Add another process's offer to the view, with the addresses at which this host can reach it.
 

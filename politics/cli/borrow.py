@@ -19,7 +19,7 @@ from politics.cli.leased_command import (
 )
 from politics.cli.lock import EXIT_NOT_ACQUIRED
 from politics.cli.options import CommandArgument, with_option_groups
-from politics.cli.registry import RegistryOptions, UrlArgument, open_registry
+from politics.cli.registry import RegistryOptions, UrlArgument, open_registry, suggesting_store
 from politics.cli.tls import ClientTLSOptions
 
 
@@ -65,7 +65,7 @@ def borrow(
     Example: politics borrow distributed://lab/Printer --wait 60 -- ./print_all
     """
     require_watchdog(f"use `with registry.borrow({url!r}):` in a Python program")
-    with open_registry(where, tls=tls.load()) as registry, notifying_systemd():
+    with open_registry(where, tls=tls.load()) as registry, suggesting_store(registry, where, url), notifying_systemd():
         loan = registry.borrow(url, ttl=ttl, timeout=wait, holder=holder)
         status = EXIT_LEASE_LOST  # stands if `LoanLost` comes before the command's own status
         try:

@@ -1,6 +1,7 @@
 """The options that select a service registry, shared by `services`, `lookup`, `call`, `borrow` and `register`."""
 
 import contextlib
+import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Annotated
@@ -8,10 +9,12 @@ from typing import Annotated
 import typer
 
 from discovery import Registry
+from discovery.errors import ServiceNotFound
 from discovery.registry.protection import Protection
+from discovery.registry.url import ServiceQuery
 from discovery.remote import TLS, Client
 from discovery.rings import RingFinger
-from politics.cli.common import ServersOption
+from politics.cli.common import ServersOption, fail, print_error
 from politics.cli.readonly import existing_register
 from politics.settings import interfaces
 
@@ -79,3 +82,18 @@ def open_registry(options: RegistryOptions, timeout: float | None = None, tls: T
         )
         stack.callback(registry.close)
         yield registry  # it starts on first use, so calling a borrowed address needs no discovery
+
+
+@contextlib.contextmanager
+def suggesting_store(registry: Registry, options: RegistryOptions, url: str) -> Iterator[None]:
+    """If the block finds no such service over mDNS while `$POLITICS_STORE` is set, suggest `--store` and exit."""
+    try:
+        yield
+    except ServiceNotFound as exc:
+        if options.uses_store or options.ring or not os.environ.get("POLITICS_STORE"):
+            raise
+        query = ServiceQuery.parse(url)
+        if any(query.app in (None, provider.service.app) for provider in registry.providers(query.service)):
+            raise  # it is announced over mDNS, and the error says why it cannot be used
+        print_error(exc)
+        fail('Only mDNS was searched. For services that use Registry(store=...), add --store "$POLITICS_STORE"')

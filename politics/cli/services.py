@@ -23,7 +23,7 @@ from politics.cli.common import CONTINUATION_INDENT, fail, out, print_error, pri
 from politics.cli.dnssd import list_type
 from politics.cli.durations import DURATION, duration
 from politics.cli.options import with_option_groups
-from politics.cli.registry import RegistryOptions, UrlArgument, open_registry
+from politics.cli.registry import RegistryOptions, UrlArgument, open_registry, suggesting_store
 from politics.cli.tls import ClientTLSOptions
 from politics.ops.overview.services import describe_service
 
@@ -93,7 +93,7 @@ def lookup(url: UrlArgument, timeout: TimeoutOption = BROWSE_SECONDS, *, where: 
 
     Exits with 1 if the service is not found, unhealthy or on loan.
     """
-    with open_registry(where) as registry:
+    with open_registry(where) as registry, suggesting_store(registry, where, url):
         found = find(registry, url, timeout)
     out.print(str(address_of(found)) if isinstance(found, Proxy) else found)
 
@@ -127,7 +127,7 @@ def call(
     Example: politics call distributed://shop/Stock count '"apples"' 3
     """
     values = [parse_argument(value) for value in arguments or []]
-    with open_registry(where, within, tls.load()) as registry:
+    with open_registry(where, within, tls.load()) as registry, suggesting_store(registry, where, url):
         found = find(registry, url, timeout)
         if not isinstance(found, Proxy):
             fail(f"Cannot call {url}: it is a plain address ({printable_url(found)}), not a remote object")

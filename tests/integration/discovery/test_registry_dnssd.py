@@ -104,6 +104,16 @@ def test_unpublishable_service_is_not_registered(registry, url, service_type):
     assert registry.services((registry.app, None, None, None)) == []
 
 
+@pytest.mark.parametrize("subtype", ["_universal._sub._ipp._tcp", "Color._SUB._ipp._tcp.local."])
+def test_subtype_is_unsupported_and_the_error_names_its_type(registry, subtype):
+    with pytest.raises(BadAnnouncement, match=r"subtype.*'_ipp\._tcp'"):
+        registry.browse(subtype)
+    with pytest.raises(BadAnnouncement, match="subtype"):
+        registry.register("Printer", url="http://localhost:631", service_type=subtype)
+    with pytest.raises(BadAnnouncement, match="Invalid"):
+        registry.browse("_universal._sub.ipp")
+
+
 @pytest.mark.parametrize("options", [["http"], ["_http._tcp", "--watch"], ["_http._tcp", "--store", "memory://"]])
 def test_services_type_rejects_bad_usage(options):
     assert politics("services", "--type", *options).status == 2

@@ -1,14 +1,16 @@
 """The recipes in docs/registry.md, with the provider in another process."""
 
 import contextlib
+import copy
 import operator
+import pickle
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from discovery.errors import NoSuchMethod, RemoteError
-from politics import Registry
+from politics import AsyncProxy, Registry
 from tests.support.documentation import blocks
 from tests.support.processes import ROOT, python
 from tests.support.waiting import DEADLINE
@@ -51,7 +53,7 @@ def client_output(code: str, call: str, store: str) -> str:
 def test_proxy_reads_only_declared_attributes_and_streams_generators(old_store: str) -> None:
     code = recipe("@readable") + "Prices.margin = 3\n"
     with serving(code, old_store) as prices:
-        assert client_output(code, "show_catalogue(registry)", old_store) == "EUR\n['apple', 'pear']"
+        assert client_output(code, "show_catalog(registry)", old_store) == "EUR\n['apple', 'pear']"
         assert callable(prices.currency)
         with pytest.raises(NoSuchMethod):
             prices.margin()
@@ -76,6 +78,14 @@ def test_proxy_forwards_no_operators_and_returns_copies(old_store: str) -> None:
             pass
         with pytest.raises(KeyError):
             prices.pop("banana")
+
+
+def test_proxy_can_be_copied_but_pickling_it_says_to_pass_the_url(old_store: str) -> None:
+    with serving(recipe("CENTS =").partition("if __name__")[0], old_store) as prices:
+        assert copy.copy(prices).quote("apple") == copy.deepcopy(prices).quote("apple") == 40
+        for value in (prices, prices.quote, AsyncProxy(prices)):
+            with pytest.raises(TypeError, match="URL"):
+                pickle.dumps(value)
 
 
 def test_client_catches_an_exception_that_is_passed_by_value(old_store: str) -> None:

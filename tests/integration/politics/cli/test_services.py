@@ -216,6 +216,42 @@ def test_command_under_borrow_can_call_its_loan_and_is_listed_as_the_holder(ring
         assert borrower.result()[1].split()[:2] == ["3", "7"]
 
 
+@pytest.mark.parametrize("inner", ["command", "program"])
+def test_borrow_under_borrow_says_that_it_waits(ringed: tuple[Registry, list[str]], inner: str) -> None:
+    shop, stock = ringed
+    command = [POLITICS, "borrow", "--interface", LOOPBACK, *stock, "--", "true"]
+    if inner == "program":
+        code = f"import politics\nwith politics.Registry(ring={stock[1]!r}).borrow('Stock', timeout=None): pass"
+        command = [sys.executable, "-c", code]
+    shop.unregister("Stock")
+    shop.register("Stock", Stock(), device="first")
+    with process("borrow", *stock, "--", *command) as borrower:
+        borrower.line("enclosing")
+        shop.register("Stock", Stock(), device="second")
+        code, output = borrower.result()
+    assert (code, output.count("enclosing")) == (0, 1)
+
+
+@pytest.mark.parametrize("words", [["lookup"], ["call", "add"], ["borrow", "--", "true"]], ids=lambda words: words[0])
+def test_unknown_service_suggests_the_store(shop: Registry, monkeypatch: pytest.MonkeyPatch, words: list[str]) -> None:
+    command, *rest = words
+    brief = ["--wait" if command == "borrow" else "--timeout", "0"]
+    missing = [command, *brief, f"distributed://{shop.app}/Missing", *rest]
+    monkeypatch.delenv("POLITICS_STORE", raising=False)
+    assert "--store" not in result(*missing)[1]
+    monkeypatch.setenv("POLITICS_STORE", "redis://:hunter2@localhost:1")
+    code, output = result(*missing)
+    assert (code, "Missing" in output, "--store" in output, "hunter2" in output) == (1, True, True, False)
+    assert "--store" not in result(command, "--store", "memory://", *missing[1:])[1]
+
+
+def test_service_that_is_known_over_mdns_suggests_no_store(shop: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("POLITICS_STORE", "redis://localhost:1")
+    url = shop.register("Down", url="http://192.0.2.7", check=lambda: False)
+    output = until(lambda: "healthy" in (text := result("lookup", "--timeout", "1", url)[1]) and text)
+    assert "--store" not in output
+
+
 def test_borrow_kills_the_command_when_the_loan_is_lost(ringed: tuple[Registry, list[str]]) -> None:
     shop, stock = ringed
     script = "trap '' TERM; echo up; while :; do sleep 0.1; done"
