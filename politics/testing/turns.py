@@ -184,7 +184,8 @@ class WorkerClock(FakeClock):
         difference is that skipped time has no polls, no renewals and no `renewed` events.
 
         It simply advances while a job is running, a worker is paused or cut off, or a link to the store has a hook or
-        a fault. So it does for a worker that has no schedule, or its own `eligible`.
+        a fault. So it does for a worker that has buckets, no schedule, or its own `eligible`. Runs must be about four
+        leases apart, which includes the `ttl` of a lock that is held.
 
         Args:
             duration: seconds, a `timedelta`, or text such as "31d".
