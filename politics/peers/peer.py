@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 from election.errors import BadPolicy
 from election.record import check_name
+from politics._compat.pickles import accept_older_pickles
 from politics.peers.obstacles import Obstacles, parse_obstacles
 from politics.peers.timing import JobSet, Timing, encode_job_set, parse_job_set, parse_timing
 
@@ -381,4 +382,5 @@ class SplitDetector:
         return confirmed
 
 
+accept_older_pickles(Peer)
 Peer.__module__ = "politics"  # the path that pickles use, which every release can import

@@ -16,6 +16,7 @@ from election.durations import YEAR_SECONDS, Duration, to_seconds
 from election.errors import BadPolicy
 from election.record import MAX_NUMBER, Record, State
 from election.validation import check_number
+from politics._compat.pickles import accept_older_pickles
 from politics.runtime.error_text import causes_of
 
 MAX_CRASHES = 5
@@ -98,15 +99,7 @@ def explain_mismatch(policy: Retry, error: BaseException) -> str:
     return "this kind of error is not retried"
 
 
-def _restore_retry(retry: Retry, state: Sequence[object]) -> None:
-    """Unpickle a `Retry`. The fields that a pickle lacks get their defaults."""
-    for index, field in enumerate(fields(Retry)):
-        value = state[index] if index < len(state) else field.default
-        object.__setattr__(retry, field.name, value)
-
-
-# Before Python 3.11.4, `dataclass` would overwrite a `__setstate__` that is defined in the class body.
-Retry.__setstate__ = _restore_retry  # type: ignore[attr-defined]
+accept_older_pickles(Retry)
 Retry.__module__ = "politics"  # the path that pickles use
 
 

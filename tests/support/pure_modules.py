@@ -33,6 +33,7 @@ PURE = {
         "election/stores/quorum/cells.py",
         "election/stores/quorum/rules.py",
         "election/stores/redis/server_state.py",
+        "politics/_compat/pickles.py",
         "politics/health/divided_work.py",
         "politics/health/readiness.py",
         "politics/health/recent_run.py",

@@ -60,7 +60,7 @@ LAYERS = {
         "_compat": "name_clash",
         "name_clash": "",
         "settings": "_compat",
-        "health": "runtime worker",
+        "health": "_compat runtime worker",
         "metrics": "health",
         "peers": "_compat name_clash settings runtime",
         "runtime": "_compat name_clash settings",

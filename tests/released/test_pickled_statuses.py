@@ -1,0 +1,30 @@
+"""A status or a peer that one release has pickled loads intact in the other."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.released import packages_of
+from tests.released.statuses import cache
+from tests.support.processes import ROOT
+from tests.support.waiting import DEADLINE
+
+SAMPLES = Path(cache.__file__).parent
+
+
+@pytest.mark.parametrize("commit", ["c2243671", "74a5717f"])
+def test_released_pickles_load_intact(commit):
+    shop, _, (peer,), _ = cache.verify(SAMPLES / f"{commit}.pickle")
+    (lease,) = shop.leases
+    assert (lease.paused, lease.future_tick_ms, lease.retired) == (True, None, False)
+    assert "rival" not in peer.properties()
+
+
+def test_release_0_9_0_loads_todays_pickles(tmp_path):
+    for packages, action in ((ROOT, "write"), (packages_of("74a5717f"), "verify")):
+        env = os.environ | {"PYTHONPATH": str(packages)}
+        command = [sys.executable, cache.__file__, action, "cache.pickle"]
+        subprocess.run(command, cwd=tmp_path, env=env, check=True, timeout=DEADLINE)
