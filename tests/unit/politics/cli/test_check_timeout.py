@@ -1,0 +1,70 @@
+"""A check that runs out of time while it rechecks a critical result."""
+
+import contextlib
+import os
+import queue
+import threading
+from types import SimpleNamespace
+
+import pytest
+import typer
+
+from election.stores.memory import MemoryRegister
+from politics.cli import check as check_module
+from politics.ops.overview.groups import GroupPoller
+from politics.ops.overview.health_check import Status
+from tests.support.overview import NOON, row, two_stores
+from tests.support.waiting import DEADLINE
+
+SPLIT = row(members=two_stores())(NOON)
+LEADERLESS = row()(NOON + 20)
+
+
+class HangingPoller(GroupPoller):
+    """Returns the given rows, one for each poll, and then hangs until it is released."""
+
+    def __init__(self, rows):
+        super().__init__(MemoryRegister(), "memory://", ["mailer"], list)
+        self.rows = list(rows)
+        self.hanging = threading.Event()
+        self.released = threading.Event()
+
+    @property
+    def responded_at(self):
+        return check_module.now()
+
+    def poll(self):
+        if self.rows:
+            return [self.rows.pop(0)]
+        self.hanging.set()
+        self.released.wait(DEADLINE)
+        return []
+
+
+@pytest.mark.parametrize("groups", [["mailer"], []], ids=["named", "all"])
+@pytest.mark.parametrize(
+    ("rows", "expected"),
+    [
+        pytest.param([SPLIT], Status.CRITICAL, id="split"),
+        pytest.param([LEADERLESS, SPLIT], Status.CRITICAL, id="split in the last poll"),
+        pytest.param([SPLIT, LEADERLESS], Status.UNKNOWN, id="split in an earlier poll"),
+        pytest.param([LEADERLESS], Status.UNKNOWN, id="perhaps a handover"),
+    ],
+)
+def test_only_a_split_in_the_last_poll_is_critical(rows, expected, groups, monkeypatch, capsys):
+    poller = HangingPoller(rows)
+
+    class Results(queue.SimpleQueue):
+        def get(self, timeout):  # the time is up as soon as the poller hangs
+            assert poller.hanging.wait(DEADLINE)
+            raise queue.Empty
+
+    monkeypatch.setattr(check_module, "queue", SimpleNamespace(SimpleQueue=Results, Empty=queue.Empty))
+    monkeypatch.setattr(check_module, "TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr(check_module, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(check_module, "RECHECK_SECONDS", DEADLINE)
+    monkeypatch.setattr(os, "_exit", lambda _: poller.released.set())
+    with pytest.raises(typer.Exit) as ended:
+        check_module.check(lambda: contextlib.nullcontext(poller), groups)
+    assert ended.value.exit_code == expected
+    assert ("split brain" in capsys.readouterr().out) == (expected is Status.CRITICAL)
