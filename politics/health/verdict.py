@@ -119,6 +119,7 @@ class Evidence:
         split_details: which of them uses which store, and what to do about it.
         elsewhere: whether they all use another store than the observer.
         orphaned: whether its scheduler is running, and every process is known to lack this job.
+        leader_reached_tick: whether the leader's own clock has reached a tick that is in the observer's future.
     """
 
     has_process: bool | None = None
@@ -134,6 +135,7 @@ class Evidence:
     split_details: str = ""
     elsewhere: bool = False
     orphaned: bool = False
+    leader_reached_tick: bool = False
 
 
 def verdict(status: LeaseStatus, now: float, evidence: Evidence) -> tuple[Problem, ...]:
@@ -198,7 +200,7 @@ def _record_problems(status: LeaseStatus, now: float, evidence: Evidence) -> Ite
             *_availability(status, now, evidence),
             _failure(status, evidence),
             _timeliness(status, now),
-            _future_tick(status, now),
+            _future_tick(status, now, evidence),
             _dropped(status),
             _pause(status),
         )
@@ -406,14 +408,20 @@ def _late(status: LeaseStatus, since: float) -> Problem:
     return Problem(Reason.LATE, f"The next {_unit(status)} is due, but the job has not started.", since)
 
 
-def _future_tick(status: LeaseStatus, now: float) -> Problem | None:
+def _future_tick(status: LeaseStatus, now: float, evidence: Evidence) -> Problem | None:
     if status.future_tick_ms is None:
         return None
     tick = status.future_tick_ms / 1000
+    if evidence.leader_reached_tick:
+        effect = f"The leader, {status.leader}, runs the job by its own clock."
+    elif status.leader:
+        effect = f"The leader, {status.leader}, runs nothing until its own clock has reached that tick."
+    else:  # a `Scheduler` between two ticks, whose clock is unknown
+        effect = "The job runs only on a worker whose own clock has reached that tick."
     text = (
-        f"The recorded tick {format_time(tick)} is {format_duration(tick - now)} ahead of this host's clock, and "
-        "workers with the same time run nothing until then. Either this clock or the one that recorded the tick may be "
-        f"wrong. If this one is right, run `politics forget {shlex.quote(status.name)}` to discard the tick."
+        f"The recorded tick {format_time(tick)} is {format_duration(tick - now)} ahead of this host's clock. {effect} "
+        "Either this clock or the one that recorded the tick may be wrong. If this one is right, correct the other, "
+        f"and then run `politics forget {shlex.quote(status.name)}` to discard the tick."
     )
     return Problem(Reason.CLOCK, text)
 

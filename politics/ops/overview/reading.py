@@ -15,6 +15,7 @@ from politics.ops.overview.snapshot import PollCache
 from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer, distinct_stores
 from politics.peers.rivals import rivals_among
+from politics.worker.cron.ticks import DOUBT_MS
 
 COORDINATOR_TIMEOUT_SECONDS = 1.0
 """How long to wait for a leader to report its bucket assignments."""
@@ -39,7 +40,7 @@ class RowReader:
     def read(self, snapshot: PollCache, group: str, members: Sequence[Peer]) -> Row:
         """Return a group's row with its members. If the store is unreachable, the row says so."""
         try:
-            row = self._read_records(snapshot, group)
+            row = _with_leaders_clock(self._read_records(snapshot, group), snapshot)
             return _with_members(row, members, snapshot) if members else row
         except StoreUnavailable as exc:
             return replace(self.unreachable(group, str(exc), snapshot.now), members=tuple(members))
@@ -71,6 +72,16 @@ class RowReader:
         if got_no_response:
             self._coordinator_failed_at[group] = now
         return row
+
+
+def _with_leaders_clock(row: Row, snapshot: PollCache) -> Row:
+    """Set `leader_reached_tick`. The row's write time is on our clock, but the stored one is on the leader's."""
+    tick_ms = row.lease.future_tick_ms
+    if tick_ms is None or not row.lease.leader:
+        return row
+    record = snapshot.look(row.group)
+    assert record is not None  # the row was built from it
+    return replace(row, leader_reached_tick=tick_ms <= record.at_ms + DOUBT_MS)
 
 
 def _with_members(row: Row, members: Sequence[Peer], snapshot: PollCache) -> Row:

@@ -3,20 +3,26 @@
 import pytest
 
 from election.record import Record, State
+from election.stores.memory import MemoryRegister
 from politics.health.status import read_status
 from politics.ops.overview.health_check import Status, check_problems, check_recent_runs
+from politics.ops.overview.reading import RowReader
 from politics.ops.overview.row import Row
+from politics.ops.overview.snapshot import PollCache
 from politics.worker.cron.state import RAN, Tick
 
 NOW = 1_800_000_000
 
 
-def job(tick_ahead: int, state: State, writer_ahead: int) -> Row:
-    """Return a job whose tick and last write are so many seconds ahead of the observer's clock."""
+def record_of(tick_ahead: int, state: State, writer_ahead: int) -> Record:
+    """Return a record whose tick and last write are so many seconds ahead of the observer's clock."""
     tick_ms = (NOW + tick_ahead) * 1000
     tick = Tick(tick_ms, RAN, following=tick_ms + 60_000, succeeded=tick_ms)
-    record = Record(1, "me", 1, 10_000, state, "web", 1, at_ms=(NOW + writer_ahead) * 1000, note=tick.note())
-    return Row(read_status("bills", record, NOW, NOW), NOW)
+    return Record(1, "me", 1, 10_000, state, "web", 1, at_ms=(NOW + writer_ahead) * 1000, note=tick.note())
+
+
+def job(tick_ahead: int, state: State, writer_ahead: int) -> Row:
+    return Row(read_status("bills", record_of(tick_ahead, state, writer_ahead), NOW, NOW), NOW)
 
 
 @pytest.mark.parametrize(
@@ -36,3 +42,23 @@ def test_check_warns_while_the_tick_blocks_the_job(
     for status, text in (check_problems(rows), check_recent_runs(rows, 300)):
         assert status is expected
         assert ("politics forget bills" in text) == (expected is Status.WARNING)
+
+
+@pytest.mark.parametrize(
+    ("state", "writer_ahead", "says_nothing_runs"),
+    [
+        pytest.param(State.HELD, 0, True, id="the leader waits"),
+        pytest.param(State.HELD, 3600, False, id="the leader's clock is fast, or ours is slow"),
+        pytest.param(State.OPEN, 3600, False, id="the same with a scheduler between its ticks"),
+    ],
+)
+def test_warning_says_that_nothing_runs_only_if_the_leader_waits(
+    state: State, writer_ahead: int, says_nothing_runs: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    snapshot = PollCache(MemoryRegister())
+    snapshot.now = NOW
+    monkeypatch.setattr(snapshot, "look", {"bills": record_of(3600, state, writer_ahead)}.get)
+    rows = [RowReader("memory://", asks_leaders=False).read(snapshot, "bills", [])]
+    for status, text in (check_problems(rows), check_recent_runs(rows, 300)):
+        assert status is Status.WARNING
+        assert ("nothing" in text) == says_nothing_runs
