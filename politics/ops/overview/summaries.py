@@ -132,7 +132,15 @@ def _role(member: Peer, row: Row, assignment: str) -> str:
         return "works"
     if row.announced and not row.lease.leader:
         return "online"  # announcements do not mention shards
+    if _has_unknown_role(member, row):
+        return "may own shards in its store" if row.shards else "online"
     return "standby"
+
+
+def _has_unknown_role(member: Peer, row: Row) -> bool:
+    """Return whether a member uses a store that we have not read, and in which nobody announces that it leads."""
+    uses_another_store = (row.split or row.elsewhere) and member.store not in ("", row.store_identity)
+    return uses_another_store and not any(peer.leads for peer in row.members if peer.store == member.store)
 
 
 def _store_of(peer: Peer) -> str:

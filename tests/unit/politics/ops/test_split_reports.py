@@ -4,15 +4,17 @@ from dataclasses import replace
 
 import pytest
 
+from election.record import State
 from election.stores.memory import MemoryRegister
 from politics.cli.status_json import json_row
 from politics.cli.status_view import render_status, render_to_fit
 from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import check_problems, check_recent_runs
+from politics.ops.overview.summaries import detail_lines
 from politics.ops.overview.timeline import History
 from politics.peers.peer import Peer, SchedulerPeer
 from politics.peers.splits import MAX_NAMED, describe_stores, split_remedies
-from tests.support.overview import NOON, idle_job, row
+from tests.support.overview import NOON, idle_job, row, shards
 
 PRODUCTION = Peer("mailer", "a", "web", 1, "redis:1111", 7, "redis://db.example.com")
 STAGING = Peer("mailer", "b", "stage", 2, "redis:2222", 8, "redis://stage.example.com")
@@ -75,3 +77,22 @@ def test_report_of_a_large_group_stays_short():
 def test_advice_for_members_that_all_use_another_store_allows_for_staging():
     rows = [row(pid=None, members=(STAGING,), elsewhere=True)(NOON)]
     assert "prefix=NAME" in check_problems(rows)[1]
+
+
+def standbys(polled):
+    return [line.split()[0] for line in detail_lines(polled, wide=False) if "standby" in line]
+
+
+def test_shard_worker_in_the_other_store_is_not_a_standby():
+    owner = replace(PRODUCTION, fence=None)
+    spare = replace(owner, id="c", pid=3)
+    members = (owner, spare, replace(STAGING, fence=None))
+    polled = replace(shards("mailer", State.HELD)(NOON), members=members, store_identity=PRODUCTION.store)
+    assert standbys(polled) == ["web:3"]
+
+
+@pytest.mark.parametrize(("fence", "expected"), [(None, []), (8, ["stage:3"])], ids=["no leader", "leader"])
+def test_member_of_an_unread_store_is_a_standby_only_beside_a_leader(fence, expected):
+    members = [replace(STAGING, fence=fence), replace(STAGING, id="c", pid=3, fence=None)]
+    (polled,) = GroupPoller(MemoryRegister(), "memory://", ["mailer"], lambda: members).poll()
+    assert standbys(polled) == expected
