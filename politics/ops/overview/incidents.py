@@ -15,6 +15,10 @@ MAX_INCIDENTS = 200
 """The limit for open incidents, and separately for resolved ones."""
 QUOTING_KINDS = ("failed", "failing", "shards")
 """The kinds whose text ends with a job's error or another cause. In the others, advice follows the first sentence."""
+FAILURE_KINDS = ("failing", "failed", "retrying")
+"""The stages of one failure, most severe first."""
+HANG_KINDS = ("hanging", "overdue")
+"""The same for a run that does not end."""
 
 Problems = Mapping[str, tuple[float | None, str]]
 """The problems found by one poll: kind -> (start time, or None if unknown; description)."""
@@ -67,6 +71,16 @@ def _cause(incident: Incident) -> tuple[str, str]:
     return incident.about, kind
 
 
+def _next_stage(kind: str, problems: Problems) -> str | None:
+    """Return the kind among `problems` that continues an incident of this kind, if there is one."""
+    if kind in problems:
+        return kind
+    for stages in (FAILURE_KINDS, HANG_KINDS):
+        if kind in stages:
+            return next((stage for stage in stages if stage in problems), None)
+    return None
+
+
 def _not_before(times: tuple[float, ...], earliest: float) -> tuple[float, ...]:
     """Return the sorted `times` from `earliest` on."""
     return times[bisect.bisect_left(times, earliest) :]
@@ -94,34 +108,55 @@ class IncidentLog:
     """Open incidents, by group or queue and then by kind."""
     past: deque[Incident] = field(default_factory=lambda: deque(maxlen=MAX_INCIDENTS))
     """The latest resolved incident of each group and kind, oldest first."""
+    _undecided: dict[str, Incident] = field(default_factory=dict)
+    """The failures whose job is running again, by group. They are listed as resolved, and reopened if it fails too."""
     _first_poll: float | None = None
     """The `now` of the first `update`. All updates from one poll have the same `now`."""
 
-    def update(self, about: str, problems: Problems, now: float, *, expected: Collection[str] = ()) -> None:
+    def update(
+        self, about: str, problems: Problems, now: float, *, expected: Collection[str] = (), is_rerunning: bool = False
+    ) -> None:
         """Record the current problems of a group or queue, and resolve its other incidents.
 
-        The kinds in `expected` count as minor for now.
+        The kinds in `expected` count as minor for now. `is_rerunning` says that a run is in progress after a failure.
         """
         if self._first_poll is None:
             self._first_poll = now
-        before = self.ongoing.pop(about, {})
+        before = [*self.ongoing.pop(about, {}).values()]
+        if about in self._undecided:
+            before.append(self._undecided.pop(about))
 
-        # 1. Continue or open an incident for each problem. One that the first poll did not find has just started.
+        # 1. Find the incidents that go on, perhaps as another kind. If two become one, the older remains.
+        continued: dict[str, Incident] = {}
+        ended: list[Incident] = []
+        for incident in sorted(before, key=lambda incident: incident.seen):
+            stage = _next_stage(incident.kind, problems)
+            if stage:
+                continued.setdefault(stage, incident)
+            else:
+                ended.append(incident)
+
+        # 2. Continue or open an incident for each problem. One that the first poll did not find has just started.
         for kind, (since, text) in problems.items():
             if since is None and now != self._first_poll:
                 since = now
-            incident = before.get(kind) or Incident(about, text, since, now, kind=kind)
+            incident = continued.get(kind) or Incident(about, text, since, now)
+            incident.kind = kind
+            incident.until = None
             incident.text = text
             incident.minor = kind in self.minor or kind in expected
             self.ongoing.setdefault(about, {})[kind] = incident
 
-        # 2. Resolve the others. Minor and brief ones are not kept.
-        for kind, resolved in before.items():
-            if kind in problems or resolved.minor:
+        # 3. Resolve the others. Minor and brief ones are not kept.
+        for resolved in ended:
+            if resolved.minor or now - resolved.seen < self.kinds[resolved.kind]:
                 continue
-            if now - resolved.seen >= self.kinds[kind]:
+            resolved.text = _without_advice(resolved)
+            if is_rerunning and resolved.kind in FAILURE_KINDS:
+                resolved.until = resolved.until or now
+                self._undecided[about] = resolved
+            else:
                 resolved.until = now
-                resolved.text = _without_advice(resolved)
                 self._add_resolved(resolved)
 
     def add(self, about: str, kind: str, text: str, since: float, until: float) -> None:
@@ -165,7 +200,9 @@ class IncidentLog:
             self.past.popleft()
         for incident in self.past:
             incident.repeats = _not_before(incident.repeats, now - HOUR)
+        undecided = [incident for incident in self._undecided.values() if (incident.until or 0.0) >= now - HOUR]
+        resolved = [*self.past, *undecided]
         return {
             "wrong": [incident.to_json() for incident in self.open_incidents(now)[:MAX_INCIDENTS]],
-            "past": [incident.to_json() for incident in reversed(self.past)],
+            "past": [incident.to_json() for incident in reversed(resolved)],
         }

@@ -130,7 +130,8 @@ class GroupHistory:
             self._incidents.update(self.group, problems, now, expected=(Reason.NEWBORN, Reason.SHARDS))
             self._activity.set_leaderless(None, now)
         else:
-            self._incidents.update(self.group, problems, now)
+            is_rerunning = row.lease.unfinished and row.lease.failures.count > 0
+            self._incidents.update(self.group, problems, now, is_rerunning=is_rerunning)
             self._activity.set_leaderless(self._leaderless_since(now), now)
 
     def _follow_first_wait(self, row: Row, now: float) -> bool:

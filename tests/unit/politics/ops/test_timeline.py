@@ -288,6 +288,51 @@ def test_repeated_incidents_are_counted_and_do_not_push_out_others() -> None:
     assert [entry["count"] for entry in history.to_json(NOON + HOUR + 901)["past"]] == [50]
 
 
+def failed(count: int) -> Sample:
+    return row(work="done", failures=count, error="OSError")
+
+
+def rerun(count: int) -> Sample:
+    return row(failures=count, error="OSError")
+
+
+@pytest.mark.parametrize(
+    "stages",
+    [
+        pytest.param([failed(1), failed(2), failed(3)], id="short runs"),
+        pytest.param([failed(1), rerun(1), rerun(1), failed(2), rerun(2), failed(3), rerun(3)], id="long runs"),
+    ],
+)
+def test_unbroken_failure_is_one_incident(stages: list[Sample]) -> None:
+    history, _ = replay((0, row()))
+    for second, stage in enumerate(stages, start=1):
+        poll(history, [stage], NOON + second)
+        page = history.to_json(NOON + second)
+        assert [incident["since"] for incident in page["wrong"] + page["past"]] == [NOON + 1]
+    assert [(incident["kind"], incident["until"]) for incident in page["wrong"]] == [("failing", None)]
+
+    poll(history, [row(work="done")], NOON + 8)
+    poll(history, [failed(1)], NOON + 9)
+    page = history.to_json(NOON + 9)
+    (past,) = page["past"]
+    assert (past["since"], past["until"], "count" in past) == (NOON + 1, NOON + 8, False)
+    assert [incident["since"] for incident in page["wrong"]] == [NOON + 9]
+
+
+def test_successful_rerun_ends_the_failure() -> None:
+    _, page = replay((0, row()), (1, failed(1)), (2, rerun(1)), (3, row(work="done")), (4, failed(1)))
+    assert [incident["since"] for incident in page["past"] + page["wrong"]] == [NOON + 1, NOON + 4]
+
+
+@pytest.mark.parametrize("kinds", [("retrying", "failed", "retrying", "failing"), ("overdue", "hanging")])
+def test_incident_goes_on_in_its_next_stage(kinds: tuple[str, ...]) -> None:
+    incidents = IncidentLog(dict.fromkeys(kinds, 0.0))
+    for second, kind in enumerate(kinds):
+        incidents.update("mailer", {kind: (NOON + second, kind)}, NOON + second)
+    page = incidents.to_json(NOON + 9)
+    assert [(incident["kind"], incident["since"]) for incident in page["wrong"] + page["past"]] == [(kinds[-1], NOON)]
+
+
 def test_history_is_bounded() -> None:
     history = History()
     for second in range(500):
