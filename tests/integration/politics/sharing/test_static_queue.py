@@ -141,12 +141,13 @@ def test_worker_with_another_bucket_count_gets_none(
     share: Share, old_store: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     stage = share(old_store, seconds=0.0, lease_ttl=STEADY_TTL, iteration_length=0.2, sticky=True)
-    first = stage.thread(kind=Sharer, buckets=2)
+    first = stage.thread(kind=Sharer, buckets=2, seconds=0.5)  # so that a bucket is waiting for another worker
     stage.wait("done", who=first.name)
     other = stage.thread(kind=Sharer, buckets=3)
     until(lambda: "the leader has buckets=2 but this worker has 3" in caplog.text)
-    slot = stage.events("done")[-1]["slot"]
-    until(lambda: stage.events("done")[-1]["slot"] > slot + 1)
+    done = len(stage.events("done"))
+    until(lambda: len(stage.events("done")) > done + 4, "two more iterations")
+    assert not stage.events("bucket", who=other.name)
     first.stop()
     until(lambda: any(count(stage, "done", each["slot"]).keys() == {0, 1, 2} for each in stage.events("done")))
     assert {each["who"] for each in stage.events("done")} == {first.name, other.name}
