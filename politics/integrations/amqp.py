@@ -31,9 +31,20 @@ from election.durations import Duration
 from election.retries import LogThrottle, retrying
 from election.validation import check_number
 from politics._compat.tables import CONSUMER_PICKLE_KEYS
-from politics.integrations.amqp_connection import Heartbeats, closing, drain_pending
+from politics.integrations.amqp_connection import (
+    URL_ERRORS,
+    Heartbeats,
+    closing,
+    drain_pending,
+    establish,
+    fail_over,
+    is_amqp,
+    mask_url_parts,
+    shown_url,
+)
 from politics.integrations.amqp_health import ConsumerHealth
 from politics.integrations.amqp_retry import MessageRetrier, queue_of
+from politics.integrations.amqp_url import PASSWORD_HINT, split_urls, tls_arguments, without_tls_options
 from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.daemon import Daemon, run_in_foreground
@@ -56,8 +67,16 @@ MAX_OUTAGE_SECONDS = 30.0
 ERROR_HINTS = {
     "inequivalent arg": "the queue already exists: pass a Queue with the same arguments",
     "Queue.declare: (403)": "if the queue already exists, pass a Queue with no_declare=True",
+    # Keep this one short: `politics status` shows only the first and last 47 characters of an error.
+    "certificate is not valid for": "to accept it, add ?ssl_check_hostname=false",
+    "certificate verify failed": "for a private CA, add ?ssl_ca_certs=FILE",
+    "No such file or directory": "check the files in the URL's ssl_ options",
 }
-"""Fragment of a RabbitMQ error -> how to fix it."""
+"""Fragment of an error -> how to fix it. The first match counts."""
+MALFORMED_URL_HINT = (
+    "must be a URL such as amqp://user:password@host:port/vhost. "
+    f"Check its scheme, port and options, and {PASSWORD_HINT}"
+)
 
 COPIED_PROPERTIES = ("message_id", "correlation_id", "reply_to", "type", "app_id", "timestamp", "priority")
 """The properties that a message keeps when it is dead-lettered."""
@@ -83,7 +102,9 @@ class ElectedConsumer(Daemon):
     current message, then resigns. The constructor does no I/O.
 
     Args:
-        broker: `amqp://user:password@host:port/vhost`. Separate several URLs with `;`.
+        broker: `amqp://user:password@host:port/vhost`. Separate several URLs with `;`. `amqps://` uses TLS, and
+            verifies the host name. Each URL takes its own `ssl_ca_certs`, `ssl_certfile`, `ssl_keyfile`,
+            `ssl_cert_reqs` and `ssl_check_hostname`, as for Redis.
         queue: a queue name, a `kombu.Queue`, or a list of them. Queues are declared, as durable if given by name.
         work: the handler, called with each message and the term. It always runs on the same thread, so it can keep a
             database connection. `message.payload` is the decoded body.
@@ -143,6 +164,7 @@ class ElectedConsumer(Daemon):
         self._politics_broker = self._politics_connect(broker, confirm_publish=True)
         # For dead letters. `_politics_copy` waits for the confirmation itself, and checks the term meanwhile.
         self._politics_publisher = self._politics_connect(broker)
+        _warn_of_unusable_urls(self.group, self._politics_broker.alt)
         self._politics_log_throttle = LogThrottle(log, self._politics_clock)
         find_store(options.get("store"), options.get("servers"))  # only to reject a bad store now
         settings = {"group": self.group, "prefetch": prefetch, "attempts": attempts, "grace": grace}
@@ -152,7 +174,7 @@ class ElectedConsumer(Daemon):
         self._record_settings()
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} group={self.group!r} broker={self._politics_broker.as_uri()!r}>"
+        return f"<{type(self).__name__} group={self.group!r} broker={shown_url(self._politics_broker)!r}>"
 
     def perform(self, message: Message, term: LeaseTerm) -> object:
         """Handle one message. Called only on the leader.
@@ -183,23 +205,25 @@ class ElectedConsumer(Daemon):
         return loop
 
     def _politics_connect(self, broker: str, **options: Any) -> Connection:
-        """Return an unopened connection. Raise `BadPolicy` if the URL is malformed or not an AMQP URL."""
+        """Return an unopened connection. Raise `BadPolicy` if the first URL is malformed or not an AMQP URL."""
         options |= {
             "read_timeout": RESPONSE_TIMEOUT_SECONDS,
             "write_timeout": RESPONSE_TIMEOUT_SECONDS,
             "on_blocked": self._on_blocked,
         }
         try:
+            urls = split_urls(broker)
             connection = Connection(
-                broker,
+                without_tls_options(urls[0]),
+                alternates=urls,
                 heartbeat=self._politics_heartbeat,
                 connect_timeout=RESPONSE_TIMEOUT_SECONDS,
                 transport_options=options,
             )
-            if connection.transport.driver_name == "py-amqp":
+            if is_amqp(connection):
                 return connection
-        except (ValueError, KeyError, TypeError, ImportError) as exc:
-            raise BadPolicy(f"broker must be a URL such as amqp://user:password@host:port/vhost: {exc}") from None
+        except URL_ERRORS:
+            raise BadPolicy(f"broker {MALFORMED_URL_HINT}") from None
         raise BadPolicy("broker must be a URL that starts with amqp://, amqps:// or pyamqp://")
 
     # The methods below run on the `LeaderLoop` thread.
@@ -237,11 +261,13 @@ class ElectedConsumer(Daemon):
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
-            why = _explain(state.outcome.exception())
+            why = _explain(state.outcome.exception(), self._politics_broker)
             self._politics_health.blocked(f"cannot consume: {why}")
-            if self._politics_log_throttle.due("no messages"):
-                log.warning("%s: cannot consume from %s: %s: retrying", self.group, self._politics_broker.as_uri(), why)
-            self._politics_broker.maybe_switch_next()
+            if self._politics_log_throttle.due(why):  # one host's outage must not hide another's wrong certificate
+                log.warning(
+                    "%s: cannot consume from %s: %s: retrying", self.group, shown_url(self._politics_broker), why
+                )
+            fail_over(self._politics_broker)
 
         attempts = retrying(
             self._politics_clock,
@@ -257,13 +283,14 @@ class ElectedConsumer(Daemon):
             attempts(self._politics_consume, term, retrier)
         except errors as exc:
             if not term.lost.is_set():
-                message = f"{self.group}: cannot consume for {max_outage:g} s, resigning: {_explain(exc)}"
-                raise LeadershipLost(message) from exc
+                why = _explain(exc, self._politics_broker)
+                message = f"{self.group}: cannot consume for {max_outage:g} s, resigning: {why}"
+                raise LeadershipLost(message) from None  # the original's text is not masked
 
     def _politics_consume(self, term: LeaseTerm, retrier: MessageRetrier) -> None:
         """Consume on one connection until `term.lost` is set. Connection errors propagate."""
         inbox = deque[Message]()
-        connection = self._politics_broker.transport.establish_connection()
+        connection = establish(self._politics_broker)
         with closing(connection), Heartbeats(connection, term, self._politics_heartbeat / 3) as heartbeats:
             channel = connection.channel()
 
@@ -344,10 +371,10 @@ class ElectedConsumer(Daemon):
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
             text = "%s: cannot publish to %s: %s: retrying"
-            why = _explain(state.outcome.exception())
+            why = _explain(state.outcome.exception(), self._politics_publisher)
             log.warning(text, self.group, failed, why)
             self._politics_health.blocked(f"cannot publish to {failed}: {why}")
-            self._politics_publisher.maybe_switch_next()
+            fail_over(self._politics_publisher)
 
         attempts = retrying(
             self._politics_clock,
@@ -369,7 +396,7 @@ class ElectedConsumer(Daemon):
         """
         term.check()
         confirmations = list[bool]()  # RabbitMQ's answers, of which the first one counts
-        connection = self._politics_publisher.transport.establish_connection()
+        connection = establish(self._politics_publisher)
         try:
             channel = connection.channel()
             channel.confirm_select()
@@ -411,9 +438,33 @@ def _take_redeliveries(queue: Queue, take: Callable[[], Message | None]) -> None
             return
 
 
-def _explain(error: BaseException | None) -> str:
+def _warn_of_unusable_urls(group: str, urls: Sequence[str]) -> None:
+    """Report now what would otherwise show only in a failover. It is no error, because another URL may work."""
+    for number, url in enumerate(urls, start=1):
+        problem = _problem_with(url)
+        if problem:
+            log.warning("%s: broker URL %d of %d is unusable: %s", group, number, len(urls), problem)
+
+
+def _problem_with(url: str) -> str | None:
+    broker = Connection("amqp://")
+    try:
+        broker.switch(without_tls_options(url))  # unlike the constructor, this does not split at a `;`
+        is_well_formed = is_amqp(broker)
+    except URL_ERRORS:
+        is_well_formed = False
+    if not is_well_formed:
+        return f"it {MALFORMED_URL_HINT}"
+    try:
+        tls_arguments(url, "localhost")
+    except ValueError as exc:
+        return str(exc)
+    return None
+
+
+def _explain(error: BaseException | None, broker: Connection) -> str:
     """Return the message of a connection or channel error, with its fix if one is known."""
-    why = mask_passwords(str(error or "")) or "no response"
+    why = mask_passwords(mask_url_parts(broker, str(error or ""))) or "no response"
     for fragment, hint in ERROR_HINTS.items():
         if fragment in why:
             return f"{why} ({hint})"

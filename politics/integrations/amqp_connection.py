@@ -1,11 +1,82 @@
-"""Keep a RabbitMQ connection alive while a handler runs, and close it safely."""
+"""Open a RabbitMQ connection, keep it alive while a handler runs, and close it safely.
+
+A `broker` is a `kombu.Connection` that only holds settings. Its `alt` lists the URLs, starting with the one in use. It
+is empty if an older release pickled a single URL.
+"""
 
 import contextlib
+import re
+import socket
 import threading
 from collections.abc import Iterator
 from typing import Any, Self
 
 from election import LeaseTerm
+from politics.integrations.amqp_url import PASSWORD_HINT, masked_if_ambiguous, tls_arguments, without_tls_options
+
+URL_ERRORS = (ValueError, KeyError, TypeError, ImportError, AttributeError)
+"""What kombu raises for a malformed URL. The messages may quote part of a password."""
+
+
+def establish(broker: Any) -> Any:
+    """Open a connection to the URL in use. Raises `ConnectionError` if its host name or a TLS option is invalid."""
+    transport = broker.transport  # for amqps://, this turns `broker.ssl` on
+    host = broker.hostname
+    tls = broker.ssl
+    is_set_by_application = isinstance(tls, dict)  # in a transport class of its own
+    if tls and not is_set_by_application:
+        try:
+            broker.ssl = tls_arguments(_urls(broker)[0], host or "localhost")
+        except ValueError as exc:
+            raise ConnectionError(str(exc)) from None
+    try:
+        return transport.establish_connection()
+    except UnicodeError:  # it quotes the name, which may be part of a password
+        raise ConnectionError("the URL's host name is invalid") from None
+    except socket.gaierror as exc:
+        if masked_if_ambiguous(_urls(broker)):
+            raise ConnectionError(f"{exc} (if the host is right, {PASSWORD_HINT})") from None
+        raise
+    finally:
+        broker.hostname = host  # kombu replaces localhost with 127.0.0.1, which the certificate may not name
+        broker.ssl = tls
+
+
+def fail_over(broker: Any) -> None:
+    """Switch to the next URL. Skip malformed ones, which the consumer's constructor has warned of."""
+    if len(broker.alt) < 2:
+        return
+    for _ in range(len(broker.alt)):
+        broker.alt = [*broker.alt[1:], broker.alt[0]]
+        with contextlib.suppress(*URL_ERRORS):
+            broker.switch(without_tls_options(broker.alt[0]))
+            if is_amqp(broker):
+                return
+
+
+def is_amqp(broker: Any) -> bool:
+    """Return whether kombu would connect with py-amqp. Raises one of `URL_ERRORS` for an unknown scheme."""
+    return bool(broker.transport.driver_name == "py-amqp")
+
+
+def shown_url(broker: Any) -> str:
+    """Return the URL in use, without any part of its password."""
+    return masked_if_ambiguous(_urls(broker)) or str(broker.as_uri())
+
+
+def mask_url_parts(broker: Any, text: str) -> str:
+    """Remove from an error's text the parts of the URL that `shown_url` hides."""
+    if not masked_if_ambiguous(_urls(broker)):
+        return text
+    for part in (broker.virtual_host, broker.hostname, broker.userid):
+        name = (part or "").strip("/.")
+        if name:
+            text = re.sub(rf"(?<!\w){re.escape(name)}(?!\w)", "***", text)
+    return text
+
+
+def _urls(broker: Any) -> list[str]:
+    return broker.alt or [""]
 
 
 def drain_pending(connection: Any) -> None:

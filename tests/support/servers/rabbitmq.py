@@ -32,15 +32,23 @@ def link_modules(program: str, folder: Path) -> None:
 
 
 class RabbitMQ(ServerProcess):
-    """A broker whose durable queues and persistent messages survive a restart."""
+    """A broker whose durable queues and persistent messages survive a restart.
 
-    def __init__(self) -> None:
+    Args:
+        certificates: a directory that `make_certificates` has filled. The broker then also listens on `tls_port`.
+    """
+
+    def __init__(self, certificates: Path | None = None) -> None:
         program = find_program("rabbitmq-server", "rabbitmq-server", *FOLDERS)
         port, others = free_port(), free_port()
         here, node = tempfile.mkdtemp(prefix="politics-rabbitmq-"), f"politics{port}@localhost"
         link_modules(program, Path(here, "modules"))
         threads = "+S 1:1 +SDcpu 1:1 +SDio 1 +sbwt none"
         erlang = f"-noinput -sname {node} -kernel inet_dist_use_interface {{127,0,0,1}} {threads} +L"
+        self.tls_port = free_port()
+        if certificates:  # not in a configuration file, whose schema RabbitMQ does not find after `link_modules`
+            files = f'{{certfile,"{certificates}/server.pem"}},{{keyfile,"{certificates}/server.key"}}'
+            erlang += f' -rabbit ssl_listeners [{{"127.0.0.1",{self.tls_port}}}] ssl_options [{files}]'
         environment = os.environ | {
             "HOME": here,
             "ERL_FLAGS": f"-start_epmd false -erl_epmd_port {others}",  # inherited by helper nodes

@@ -360,8 +360,8 @@ async def coroutine(_message: object, _term: object) -> None:
     ("error", "message", "change"),
     [
         (BadPolicy, "broker must be a URL that starts with amqp", {"broker": "redis://localhost"}),
-        (BadPolicy, "Port could not be cast", {"broker": "amqp://localhost:port"}),
-        (BadPolicy, "No such transport: rabbit", {"broker": "rabbit://localhost"}),
+        (BadPolicy, "broker must be a URL", {"broker": "amqp://localhost:port"}),
+        (BadPolicy, "scheme", {"broker": "rabbit://localhost"}),
         (BadPolicy, "queue must be", {"queue": ""}),
         (BadPolicy, "queue must be", {"queue": []}),
         (BadPolicy, "single-active-consumer", {"queue": Queue("q", queue_arguments={"x-queue-type": "quorum"})}),
