@@ -16,7 +16,18 @@ from pathlib import Path
 
 from tests.support.processes import ROOT
 
-RELEASED = ("0b556fe", "f83f0f4", "5d01fb4", "c49557c2", "f9e8458b", "e33a3a07", "f3e89fc0", "246489a7", "c2243671")
+RELEASED = (
+    "0b556fe",
+    "f83f0f4",
+    "5d01fb4",
+    "c49557c2",
+    "f9e8458b",
+    "e33a3a07",
+    "f3e89fc0",
+    "246489a7",
+    "c2243671",
+    "74a5717f",
+)
 """The released commits, oldest first."""
 
 

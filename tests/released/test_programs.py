@@ -41,6 +41,7 @@ RUN = {
         "integration/examples/test_examples",
     ],
     "c2243671": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "74a5717f": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -105,6 +106,7 @@ TEST_PATCHES = {
     "f3e89fc0": {},
     "246489a7": {},
     "c2243671": {},
+    "74a5717f": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
