@@ -1,0 +1,162 @@
+"""Change notifications through pub/sub. Each swap publishes on the channel that has the name of its key.
+
+A stream subscribes to the channel of each watched cell. If the user may not do that, it subscribes to a pattern
+instead, and every write to any cell on the server then wakes its thread.
+
+The listener thread spends its time waiting for the socket, and waking it would take two more file descriptors for each
+store. So while it waits, the thread that adds or removes a watch sends the command itself.
+"""
+
+import contextlib
+import functools
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+
+from redis.connection import Connection
+from redis.exceptions import ResponseError
+
+from election.errors import StoreUnavailable
+from election.runtime.greenlets import real_threads
+from election.stores.idle_connection import is_readable
+from election.stores.notifications import HintStream
+from election.stores.redis.connection import ERRORS
+from election.stores.redis.permissions import may_subscribe, remember_if_refusal
+
+PING_SECONDS = 1.0
+"""Time without a notification after which the subscriber pings the server."""
+
+
+class Subscription(HintStream):
+    """Streams the names of changed cells over a connection of its own.
+
+    Args:
+        new_connection: returns a connection to the master.
+        prefix: what precedes a cell's name in its channel.
+    """
+
+    def __init__(self, new_connection: Callable[[], Connection], prefix: bytes) -> None:
+        self._new_connection = new_connection
+        self._prefix = prefix
+        self._closed = False
+        self._uses_pattern = False
+        self._changes = deque[tuple[bytes, bytes]]()
+        """The `SUBSCRIBE` and `UNSUBSCRIBE` commands that are still to be sent."""
+        self._unconfirmed = 0
+        """How many of those commands have been sent, and have no response yet."""
+        self._send_while_waiting: Callable[[], None] | None = None
+        """Sends the changes. It is only set while the listener thread leaves the connection alone."""
+        self._lock = threading.Lock()
+        """Keeps the listener thread from resuming during that call, because TLS allows only one thread at a time."""
+
+    def __iter__(self) -> Iterator[list[str] | None]:
+        """Yield each name once it is subscribed, and again whenever its cell changes."""
+        connection = self._new_connection()
+        try:
+            connection.connect()
+            yield from self._listen(connection, self._choose_subscription(connection))
+        except ERRORS as exc:
+            raise StoreUnavailable(f"Redis subscription failed: {str(exc) or type(exc).__name__}") from exc
+        finally:
+            connection.disconnect()
+
+    def want(self, name: str) -> None:
+        """Subscribe to this cell's channel."""
+        self._change(b"SUBSCRIBE", name)
+
+    def forget(self, name: str) -> None:
+        """Unsubscribe from this cell's channel."""
+        self._change(b"UNSUBSCRIBE", name)
+
+    def close(self) -> None:
+        """End the iteration within `PING_SECONDS` seconds."""
+        self._closed = True
+
+    def _change(self, command: bytes, name: str) -> None:
+        """Queue a command, and send it now unless the listener thread is about to. Never waits for the server."""
+        if self._uses_pattern:
+            return
+        self._changes.append((command, self._prefix + name.encode()))
+        with self._lock:
+            # If all commands are confirmed, the socket's buffer has room. Otherwise a response will wake the listener.
+            if self._send_while_waiting and not self._unconfirmed:
+                with contextlib.suppress(OSError):  # the listener finds the connection broken, and replaces it
+                    self._send_while_waiting()
+
+    def _choose_subscription(self, connection: Connection) -> Callable[[], bool]:
+        """Choose between channels and the pattern. Return a function that waits up to `PING_SECONDS` for a message."""
+        # redis-py has no public way to get the socket, so a future version may leave us with the pattern.
+        sock: socket.socket | None = getattr(connection, "_sock", None)
+        if sock and may_subscribe(connection, self._prefix):
+            return functools.partial(self._wait_for_message, connection, sock)
+        self._uses_pattern = True
+        self._changes.clear()
+        connection.send_command(b"PSUBSCRIBE", self._prefix + b"*")
+        return functools.partial(connection.can_read, PING_SECONDS)
+
+    def _listen(self, connection: Connection, wait_for_message: Callable[[], bool]) -> Iterator[list[str] | None]:
+        awaiting_reply = True
+        while not self._closed:
+            if wait_for_message():
+                awaiting_reply = False
+                yield from self._read_message(connection)
+            elif awaiting_reply:
+                raise TimeoutError("timed out")
+            else:
+                connection.send_command(b"PING")
+                awaiting_reply = True
+
+    def _read_message(self, connection: Connection) -> Iterator[list[str] | None]:
+        """Read one message, and yield the notification that it stands for, if any."""
+        try:
+            message = connection.read_response()
+        except ResponseError as exc:
+            remember_if_refusal(connection, exc)
+            raise
+        kind = message[0]
+        if kind in (b"subscribe", b"unsubscribe"):
+            self._unconfirmed -= 1
+        # A cell may have changed before its subscription took effect, so a confirmation counts as a change.
+        if kind == b"psubscribe":
+            yield None
+        elif kind in (b"subscribe", b"message", b"pmessage"):
+            channel = message[-2]  # followed by the payload, or by the number of subscriptions
+            yield [channel.removeprefix(self._prefix).decode(errors="replace")]
+
+    def _wait_for_message(self, connection: Connection, sock: socket.socket) -> bool:
+        """Return whether a message arrives within `PING_SECONDS`, and keep the subscriptions up to date meanwhile."""
+        send_changes = functools.partial(self._send_changes, connection, sock)
+        deadline = time.monotonic() + PING_SECONDS
+        while True:
+            send_changes()
+            if connection.can_read(0):  # redis-py and TLS have buffers of their own
+                return True
+            seconds = deadline - time.monotonic()
+            if seconds <= 0:
+                return False
+            with self._lock:
+                self._send_while_waiting = send_changes
+            try:
+                if not self._changes:  # one may have been queued while nobody could send it
+                    _wait_for_data(connection, sock, seconds)
+            finally:
+                with self._lock:
+                    self._send_while_waiting = None
+
+    def _send_changes(self, connection: Connection, sock: socket.socket) -> None:
+        commands = [self._changes.popleft() for _ in range(len(self._changes))]
+        if commands:
+            self._unconfirmed += len(commands)
+            # Not through redis-py: after an error it would reconnect, and the subscriptions would be lost unnoticed.
+            sock.sendall(b"".join(connection.pack_commands(commands)))
+
+
+def _wait_for_data(connection: Connection, sock: socket.socket, seconds: float) -> None:
+    """Wait until data arrives, in such a way that another thread may send meanwhile."""
+    has_green_threads = real_threads() is not None
+    if has_green_threads:  # they never run at the same time, and an unpatched `select` would block them all
+        connection.can_read(seconds)
+    else:
+        is_readable(sock, seconds)
