@@ -130,8 +130,17 @@ def unpack_programs(commit: str, folder: Path) -> None:
         path.write_text(text)
 
 
+IN_CI = (RELEASED[0], *RELEASED[-2:])
+"""The programs of the other releases run nightly, or each release would make CI slower."""
+PROGRAMS = [
+    pytest.param(commit, tests, marks=() if commit in IN_CI else pytest.mark.nightly)
+    for commit in RUN
+    for tests in RUN[commit]
+]
+
+
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("commit", "tests"), [(commit, tests) for commit in RUN for tests in RUN[commit]])
+@pytest.mark.parametrize(("commit", "tests"), PROGRAMS)
 def test_released_programs_run(commit: str, tests: str, tmp_path: Path) -> None:
     """Deprecation warnings are allowed."""
     unpack_programs(commit, tmp_path)
