@@ -40,41 +40,48 @@ def _(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(credentials, "FALLBACK_WAIT_SECONDS", DEADLINE)  # a busy host is no slow provider
 
 
-@pytest.fixture(params=[pytest.param(k, marks=pytest.mark.xdist_group(k)) for k in ("postgresql", "mysql", "redis")])
+def on(*kinds: str) -> pytest.MarkDecorator:
+    parameters = [pytest.param(kind, marks=pytest.mark.xdist_group(kind)) for kind in kinds]
+    return pytest.mark.parametrize("account", parameters, indirect=True)
+
+
+@pytest.fixture
 def account(request: pytest.FixtureRequest, server_of: Callable[[str], Any], tmp_path: Path) -> Account:
     return Account(request.param, server_of(request.param), tmp_path)
 
 
-def unknown_users_url(account: Account) -> str:
-    """Return a URL with the account's database and provider, but a user that the server refuses."""
-    return account.url.replace(f"//{account.user}@", "//retired@")
+def refused_users_url(account: Account) -> str:
+    """Return a URL with the account's database and provider, but a user who has another password."""
+    other = Account(account.kind, account.server, account.secret_file.parent)
+    return account.url.replace(f"//{account.user}@", f"//{other.user}@")
 
 
+@on("postgresql", "mysql", "redis")
 def test_backoff_of_one_user_does_not_hold_back_another(account: Account, opened: Opened) -> None:
     register = opened(account.url)
     identity = register.identity()
     register.close()
     account.secret_file.unlink()  # the provider fails, so both users have only the last token
-    read_error(opened(unknown_users_url(account)))
+    read_error(opened(refused_users_url(account)))
     assert register.identity() == identity
 
 
+@on("postgresql", "mysql")
 def test_backoff_of_one_user_does_not_hold_back_the_queue_of_another(account: Account) -> None:
-    if account.kind == "redis":
-        pytest.skip("Redis has no job queue")
     with contextlib.closing(Queue(account.url)) as queue:
         queue.put("before")
         queue.close()
         account.secret_file.unlink()
-        with pytest.raises(StoreUnavailable), contextlib.closing(Queue(unknown_users_url(account))) as refused:
+        with pytest.raises(StoreUnavailable), contextlib.closing(Queue(refused_users_url(account))) as refused:
             refused.put("never")
         queue.put("after")
         assert queue.size() == 2
 
 
+@on("postgresql", "mysql", "redis")
 def test_final_refusal_of_one_user_does_not_hold_back_another(account: Account, opened: Opened) -> None:
     with final_refusals():
-        assert read_error(opened(unknown_users_url(account))).permanent
+        assert read_error(opened(refused_users_url(account))).permanent
         assert opened(account.url).identity()
 
 
