@@ -301,7 +301,8 @@ def test_refused_status_makes_one_failed_login_and_the_next_one_tries_again(acco
 def test_doctor_blames_a_provider_that_hangs(account: Account, opened: Opened, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(credentials, "MAX_WAIT_SECONDS", 0.01)
     findings = check_store(opened(account.url.replace(":password", ":hang")), True, 10, [])
-    assert [(each.level, each.subject) for each in findings] == [("danger", "credential_provider")]
+    loopback = ("advice", "store")
+    assert [(each.level, each.subject) for each in findings] == [loopback, ("danger", "credential_provider")]
 
 
 @pytest.mark.nightly
