@@ -68,7 +68,7 @@ def test_status_doctor_and_resign_show_hosts_literally(store: str, monkeypatch: 
         for text in (group, f" {host}:4711\n", "web:4712 leader", f"memcached:{host}1"):
             assert text in shown.out
         assert f"danger  peers of {group}: use 2 stores" in checked.out
-        assert f"memcached:{host}1: web:4712" in checked.out
+        assert f"memcached:{host}1 (web:4712)" in checked.out
         asked = politics("resign", group, "--store", store, "--timeout", "0")
         assert (asked.status, asked.out) == (1, f"asked {host}:4711 (fence 7) to hand over {group} …\n")
         assert f"{host}:4711 (fence 7) has not handed over" in asked.err
