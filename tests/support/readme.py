@@ -41,18 +41,22 @@ def check_worker_leads_and_status_shows_it(paste, programs):
     def printed():
         return [worker for worker in workers if any("Dear Bob" in line for line in worker.lines)]
 
-    until(printed, "a leader's letters")
-    status, output = paste("politics status").result()
-    assert status == 0
+    def status_that_shows(text):
+        status, output = paste("politics status").result()
+        assert status == 0
+        return output if re.search(text, output) else None
+
+    [leader] = until(printed, "a leader's letters")
+    pid = leader.popen.pid if programs is PROGRAMS else r"\d+"  # Wine numbers its processes itself
+    # A stall can use up the moment in which one `status` listens for the members.
+    output = until(lambda: status_that_shows(rf":{pid} leader"))
     assert "mailer" in output
     shown_columns = README.partition("$ politics status\n")[2].splitlines()[0].split()
     header = next(line.split() for line in output.splitlines() if line.startswith("group "))
     if "mDNS" in output:  # the workers of a parallel test add rows, and a column that tells them from ours
         header = [column for column in header if column != "source"]
     assert header == shown_columns, output
-    [leader] = printed()
-    pid = leader.popen.pid if programs is PROGRAMS else r"\d+"  # Wine numbers its processes itself
-    assert re.search(rf":{pid} leader", output), output
+    assert printed() == [leader]
 
 
 def check_scheduler_runs_its_job(paste):

@@ -74,11 +74,15 @@ class Application:
 
     def assert_later_runs_succeed(self):
         """They need the same pool, lock directory or table as the run that met the trouble."""
-        assert "suspended" not in self.apps.states().values()
+        self.assert_nothing_stays_suspended()
         (self.apps.folder / "release").touch()
         self.apps.wait_for("events", "slot_done", count=2)
         assert self.process.poll() is None
-        assert "suspended" not in self.apps.states().values()
+        self.assert_nothing_stays_suspended()
+
+    def assert_nothing_stays_suspended(self):
+        """A run under pauses suspends processes too, but only for a moment."""
+        until(lambda: "suspended" not in self.apps.states().values())
 
 
 @pytest.fixture(scope="session")
