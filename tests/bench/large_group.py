@@ -19,6 +19,7 @@ from typing import NamedTuple
 from tests.bench import sized
 from tests.bench.election import Row
 from tests.support.servers.memcached import Memcached
+from tests.support.waiting import until
 
 SMALL, LARGE = sized((10, 300), (2, 4))
 STANDBY_PROCESSES = sized(3, 1)
@@ -30,15 +31,16 @@ COUNT_SECONDS = sized(10.0, 0.2)
 
 WORKERS = """
 import logging, os, resource, sys, time
-from politics import TokenWorker, process_all
+from politics import TokenWorker
+from politics.worker.token_worker import process_all
 
 store, group, ttl, count = sys.argv[1:]
-logging.disable()
+logging.basicConfig(level=logging.ERROR)
 most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 resource.setrlimit(resource.RLIMIT_NOFILE, (min(most_files, 4096), most_files))
 
 class Worker(TokenWorker):
-    iteration_length = 10**9  # no iteration ends, so a successor runs the interrupted one at once
+    iteration_length = 86_400  # no iteration ends, so a successor runs the interrupted one at once
 
     def perform(self, term):
         os.write(1, f"{time.monotonic()}\\n".encode())
@@ -71,11 +73,10 @@ def measure(server: Memcached, size: int, strike: signal.Signals) -> Sample:
     group = f"bench-{secrets.token_hex(4)}"
     with contextlib.ExitStack() as stack:
         leader = start_workers(stack, server.url, group, 1)
-        leader.stdout.readline()
+        float(leader.stdout.readline())  # it leads
         counts = [len(range(first, size - 1, STANDBY_PROCESSES)) for first in range(STANDBY_PROCESSES)]
         outputs = [start_workers(stack, server.url, group, count).stdout for count in counts]
-        while int(server.stats()["curr_connections"]) < size:
-            time.sleep(0.1)
+        until(lambda: int(server.stats()["curr_connections"]) > size, "the standbys to connect")
         time.sleep(SETTLE_SECONDS)
 
         before = requests(server)
