@@ -11,6 +11,7 @@ import contextlib
 import json
 import os
 import threading
+import weakref
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -28,7 +29,8 @@ class BorrowerIdentity:
     """The thread that enters a loan, and its asyncio task if it runs one."""
 
     thread: threading.Thread
-    task: asyncio.Task[Any] | None
+    task: weakref.ref[asyncio.Task[Any]] | None
+    """Weak, because a task that the application has dropped returns its loans when it is collected."""
 
     @classmethod
     def current(cls) -> BorrowerIdentity:
@@ -37,7 +39,7 @@ class BorrowerIdentity:
             task = asyncio.current_task()
         except RuntimeError:  # no event loop is running
             task = None
-        return cls(threading.current_thread(), task)
+        return cls(threading.current_thread(), None if task is None else weakref.ref(task))
 
     def waits_for(self, other: BorrowerIdentity) -> bool:
         """Return whether this borrower cannot go on while `other` waits. A thread waits for its tasks."""
@@ -79,7 +81,8 @@ def explain_own_loan(borrower: BorrowerIdentity, offers: Sequence[Offer]) -> str
         is_wanted = any((offer.service, offer.device) == (held.service, held.device) for offer in offers)
         if is_wanted and entry.borrower.waits_for(borrower):
             holder = "thread" if entry.borrower.task is None else "task"
-            return f"this {holder} has already borrowed it. Unless you need a second device, use the outer loan"
+            # A pool's thread may have entered that loan for another request, so this call need not be inside it.
+            return f"this {holder} has already borrowed it. If this call is inside that loan's block, reuse that loan"
     for loan in enclosing_loans():
         for offer in offers:
             device = [offer.service.app, offer.service.service, dict(offer.selectors)]

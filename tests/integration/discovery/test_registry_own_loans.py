@@ -1,6 +1,7 @@
 """The warning for a borrower that waits for a device that it holds itself."""
 
 import asyncio
+import gc
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -90,6 +91,26 @@ def test_other_threads_and_tasks_do_not_count_whoever_created_the_loan(lab, warn
     with ThreadPoolExecutor() as threads, lab.borrow(URL):
         threads.submit(wait_in_vain, lab.borrow(URL, timeout=BRIEF_SECONDS)).result()
     assert not warnings()
+
+
+def test_task_that_nothing_refers_to_still_returns_its_loan(lab):
+    async def hold(entered):
+        async with lab.borrow(URL):
+            entered.set()
+            await asyncio.Event().wait()
+
+    async def drop_a_task():
+        def is_returned():
+            loop.call_soon_threadsafe(gc.collect)  # on the loop, which the task's `__aexit__` needs
+            return not lab.providers(URL)[0].on_loan
+
+        loop = asyncio.get_running_loop()
+        entered = asyncio.Event()
+        asyncio.create_task(hold(entered))  # noqa: RUF006 - the mistake under test
+        await entered.wait()
+        await asyncio.to_thread(until, is_returned)
+
+    asyncio.run(drop_a_task())
 
 
 def test_no_warning_without_a_wait_for_an_own_device(lab, warnings):
