@@ -12,6 +12,7 @@ subscription is exclusive, so the new leader waits until the old connection clos
 import contextlib
 import functools
 import logging
+import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -38,6 +39,7 @@ from politics.integrations.amqp_connection import (
     drain_pending,
     establish,
     fail_over,
+    is_ambiguous,
     is_amqp,
     mask_url_parts,
     shown_url,
@@ -67,8 +69,8 @@ MAX_OUTAGE_SECONDS = 30.0
 ERROR_HINTS = {
     "inequivalent arg": "the queue already exists: pass a Queue with the same arguments",
     "Queue.declare: (403)": "if the queue already exists, pass a Queue with no_declare=True",
-    # Keep this one short: `politics status` shows only the first and last 47 characters of an error.
-    "certificate is not valid for": "to accept it, add ?ssl_check_hostname=false",
+    # The option comes last, because `politics status` shows only the first and last 47 characters of an error.
+    "certificate is not valid for": "use a name that the certificate has, or add ?ssl_check_hostname=false",
     "certificate verify failed": "for a private CA, add ?ssl_ca_certs=FILE",
     "No such file or directory": "check the files in the URL's ssl_ options",
 }
@@ -465,6 +467,8 @@ def _problem_with(url: str) -> str | None:
 def _explain(error: BaseException | None, broker: Connection) -> str:
     """Return the message of a connection or channel error, with its fix if one is known."""
     why = mask_passwords(mask_url_parts(broker, str(error or ""))) or "no response"
+    if isinstance(error, socket.gaierror) and is_ambiguous(broker):
+        return f"{why} (if the host is right, {PASSWORD_HINT})"
     for fragment, hint in ERROR_HINTS.items():
         if fragment in why:
             return f"{why} ({hint})"

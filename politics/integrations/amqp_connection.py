@@ -6,13 +6,12 @@ is empty if an older release pickled a single URL.
 
 import contextlib
 import re
-import socket
 import threading
 from collections.abc import Iterator
 from typing import Any, Self
 
 from election import LeaseTerm
-from politics.integrations.amqp_url import PASSWORD_HINT, masked_if_ambiguous, tls_arguments, without_tls_options
+from politics.integrations.amqp_url import masked_if_ambiguous, tls_arguments, without_tls_options
 
 URL_ERRORS = (ValueError, KeyError, TypeError, ImportError, AttributeError)
 """What kombu raises for a malformed URL. The messages may quote part of a password."""
@@ -33,10 +32,6 @@ def establish(broker: Any) -> Any:
         return transport.establish_connection()
     except UnicodeError:  # it quotes the name, which may be part of a password
         raise ConnectionError("the URL's host name is invalid") from None
-    except socket.gaierror as exc:
-        if masked_if_ambiguous(_urls(broker)):
-            raise ConnectionError(f"{exc} (if the host is right, {PASSWORD_HINT})") from None
-        raise
     finally:
         broker.hostname = host  # kombu replaces localhost with 127.0.0.1, which the certificate may not name
         broker.ssl = tls
@@ -64,9 +59,14 @@ def shown_url(broker: Any) -> str:
     return masked_if_ambiguous(_urls(broker)) or str(broker.as_uri())
 
 
+def is_ambiguous(broker: Any) -> bool:
+    """Return whether kombu may have read part of a password as the host, the port or the virtual host."""
+    return bool(masked_if_ambiguous(_urls(broker)))
+
+
 def mask_url_parts(broker: Any, text: str) -> str:
     """Remove from an error's text the parts of the URL that `shown_url` hides."""
-    if not masked_if_ambiguous(_urls(broker)):
+    if not is_ambiguous(broker):
         return text
     for part in (broker.virtual_host, broker.hostname, broker.userid):
         name = (part or "").strip("/.")

@@ -13,6 +13,7 @@ import pytest
 
 from election import BadPolicy
 from politics.integrations.amqp import ElectedConsumer
+from politics.integrations.amqp_url import PASSWORD_HINT
 from tests.support.certificates import make_certificates
 from tests.support.logs import logs_warning
 from tests.support.waiting import DEADLINE, until
@@ -224,7 +225,7 @@ def test_accepted_url_shows_no_part_of_its_password(caplog: pytest.LogCaptureFix
         with consumer:
             until(lambda: "failure 3" in caplog.text)
     text = caplog.text + "".join(shown)
-    assert "percent-encode" in text
+    assert PASSWORD_HINT in text
     assert SECRET not in text
     assert "48151" not in text
 
