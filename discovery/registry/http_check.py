@@ -158,7 +158,7 @@ def _explain_host(url: str) -> str:
     """Return the `Host` that a request for `url` has, and advice that is short enough to be announced."""
     local = local_url(url)
     if local and local.wildcard:  # allowing it would pass the check, but clients send another one
-        advice = "Register an address that the server allows"
+        advice = "Register this host's name, and allow it there"
     else:
         advice = "Does the server allow that host?"
     return f"for Host {urlsplit(url).netloc}. {advice}"

@@ -63,8 +63,8 @@ def check_store_hosts(hosts: Sequence[StoreHost]) -> Iterator[Finding]:
     if local:
         yield advice(
             "store",
-            f"is at a loopback address or a local socket ({', '.join(local)}), so it serves this host only, unless "
-            "that leads to a proxy, a pooler or a cluster",
+            f"is at a loopback address or a local socket ({', '.join(local)}), so it serves this host only. "
+            "That is fine for a proxy or a pooler in front of a shared server, or for a member of a cluster",
             "if other hosts run the same jobs or take the same locks, make sure that they all reach one server. "
             "Otherwise each host elects its own leader",
         )
