@@ -80,6 +80,10 @@ def subscribed(register, name):
     return counter
 
 
+def stream_of(register):
+    return register._listener._state.get().listener._stream
+
+
 def hears(server, counter, name):
     counter.expect_hint(lambda: server.client.publish(f"politics:{name}", ""))
 
@@ -135,13 +139,15 @@ def test_threads_change_their_watches_over_tls_while_messages_arrive(tls):
 
 @pytest.mark.usefixtures("no_pings")
 def test_watching_never_waits_for_a_frozen_server(server):
-    """The commands exceed the socket's buffers, so a thread that sent them all would time out."""
+    """The commands exceed the socket's buffers, so only the first may be sent until the server responds."""
     with client(server.url) as register:
         subscribed(register, "a")
         (connection,) = server.client.client_list(_type="pubsub")
         server.freeze()
+        until(lambda: stream_of(register)._send_while_waiting)
         for _ in range(100):
             register.watch("x" * 100_000, lambda: None).close()
+        assert stream_of(register)._unconfirmed == 1
         last = HintCounter(register, "b")
         server.thaw()
         until(lambda: last.count)
@@ -288,7 +294,14 @@ sys.stdout.write("heard\\n")
 sys.stdout.flush()
 threading.Event().wait(600)
 """
-NO_PINGS = "from election.stores.redis import subscription; subscription.PING_SECONDS = 600"
+SLOW_SERVER = """
+import time
+from election.stores.redis import permissions, subscription
+subscription.PING_SECONDS = 600
+call = permissions._call
+permissions._call = lambda *args: time.sleep(0.05) or call(*args)
+"""
+"""Makes a listener wait for a long time, and lets another greenlet run while one asks for its permissions."""
 
 
 @pytest.mark.parametrize(
@@ -307,7 +320,7 @@ def test_green_threads_run_and_subscribe_while_the_listener_waits(tls, patch):
     if "ssl=False" in patch:  # redis-py has imported ssl before the patch
         url = server.url
     # `env` keeps the fork server out, which would have imported our packages before the patch.
-    command = ("env", sys.executable, "-c", f"{patch}\n{NO_PINGS}\n{GREEN}", with_timeout(SOON, url))
+    command = ("env", sys.executable, "-c", f"{patch}\n{SLOW_SERVER}\n{GREEN}", with_timeout(SOON, url))
     with running(*command) as process:
         process.line("heard")
         assert channels(server) == {"a", "b", "c"}
