@@ -35,6 +35,7 @@ def test_start_up_states_the_schedule(fake_clock, caplog):
 
 
 @ALL_KINDS
+@pytest.mark.usefixtures("own_log")  # the renewer of an earlier test reports stalls
 def test_routine_run_logs_only_its_start_and_its_end(start, fake_clock, caplog):
     start(lambda _term: fake_clock.advance(7))
     fake_clock.advance(150)  # until both processes have led, if they take turns
