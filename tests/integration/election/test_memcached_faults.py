@@ -86,7 +86,8 @@ def test_iteration_lost_with_its_leader_is_a_takeover(
 
 
 def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_stage: MakeStage) -> None:
-    stage = make_stage(own_memcached.url, lease_ttl=2.0)
+    own_memcached.backdate_first_use()
+    stage = make_stage(own_memcached.url, lease_ttl=STEADY_TTL)
     workers = {process.name for process in stage.start(3)}
     leader, election = stage.elected()
     stage.wait("effect", who=leader.name)
@@ -98,10 +99,10 @@ def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_
     refused = stage.wait("refused", who=leader.name)
     proven = max(claim["until"] for claim in stage.events("claim"))
     assert proven <= refused["t"] < proven + SLACK
-    assert proven < stopped + 2.0
+    assert proven < stopped + STEADY_TTL
     stage.log(leader.name, "cannot renew")
-    stage.log(leader.name, "not renewed within 1.98 s")
-    until(lambda: now() > gone + 3, "many polls of the stopped store")
+    stage.log(leader.name, "not renewed within 4.95 s")
+    until(lambda: now() > gone + STEADY_TTL + 1, "many polls of the stopped store")
     for name in workers:
         stage.log(name, "waiting for the store")
     # A busy host adds lines about stalls, which name neither the group nor the store.
