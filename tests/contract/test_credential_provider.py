@@ -350,7 +350,7 @@ monkey.patch_all()
 import os, sys
 from politics import Lock
 
-with Lock("stock", store=sys.argv[1], ttl=4) as term:
+with Lock("stock", store=sys.argv[1], ttl=8) as term:
     print(term.name)
     os.read(0, 1)  # blocks all greenlets, like a C driver
     print("valid:", term.valid)
