@@ -23,11 +23,11 @@ from tests.support.waiting import until
 
 SMALL, LARGE = sized((10, 300), (2, 4))
 STANDBY_PROCESSES = sized(3, 1)
-SAMPLES = sized(5, 1)
+SAMPLES = sized(3, 1)
 TTL_SECONDS = sized(10.0, 1.0)
-SETTLE_SECONDS = sized(20.0, 0.0)
+SETTLE_SECONDS = sized(15.0, 0.0)
 """Enough for the members to discover each other, and for their heartbeats to slow down."""
-COUNT_SECONDS = sized(10.0, 0.2)
+COUNT_SECONDS = sized(5.0, 0.2)
 
 WORKERS = """
 import logging, os, resource, sys, time

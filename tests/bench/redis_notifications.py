@@ -65,9 +65,8 @@ class Program:
         return self.receive()
 
 
-def both_releases(stack: contextlib.ExitStack, program: str, url: str) -> dict[str, Program]:
-    sources = {"today": ROOT, "0.9.0": packages_of(BASELINE)}
-    return {release: Program(stack, program, url, source) for release, source in sources.items()}
+def sources() -> dict[str, Path]:
+    return {"today": ROOT, "0.9.0": packages_of(BASELINE)}
 
 
 def write_unrelated_cells(url: str, rate: int) -> None:
@@ -83,7 +82,7 @@ def write_unrelated_cells(url: str, rate: int) -> None:
 def standby_rows() -> Iterator[Row]:
     """Alternate between quiet and busy rounds, with one standby of each release."""
     with RedisServer() as server, Lock("mailer", store=server.url), contextlib.ExitStack() as stack:
-        standbys = both_releases(stack, STANDBY, server.url)
+        standbys = {release: Program(stack, STANDBY, server.url, source) for release, source in sources().items()}
         for standby in standbys.values():
             standby.ask()  # waits until it has started
         time.sleep(SETTLE_SECONDS)
@@ -103,16 +102,22 @@ def standby_rows() -> Iterator[Row]:
 
 
 def handover_row(name_of_round: str, kind: str) -> Row:
-    """Time from our release of a lock until a waiting process holds it. The two releases take turns."""
-    with RedisServer() as server, contextlib.ExitStack() as stack:
-        contenders = both_releases(stack, CONTENDER, server.url)
+    """Time from our release of a lock until a waiting process holds it. The two releases take turns.
+
+    Each has its own server, or the pattern would wake 0.9.0 during our handovers too.
+    """
+    with contextlib.ExitStack() as stack:
+        urls = {release: stack.enter_context(RedisServer()).url for release in sources()}
+        contenders = {release: Program(stack, CONTENDER, urls[release], path) for release, path in sources().items()}
         for contender in contenders.values():
-            contender.ask("first")  # waits until the new server is trusted
+            contender.send("first")
+        for contender in contenders.values():
+            contender.receive()  # waits until the new server is trusted
         samples = {release: list[float]() for release in contenders}
         for number in range(HANDOVERS):
             for release, contender in contenders.items():
-                name = name_of_round.format(release=release, number=number)
-                with Lock(name, store=server.url):
+                name = name_of_round.format(number=number)
+                with Lock(name, store=urls[release]):
                     contender.send(name)
                     time.sleep(WAIT_SECONDS)
                     released_at = time.monotonic()
@@ -125,5 +130,5 @@ def handover_row(name_of_round: str, kind: str) -> Row:
 
 def rows() -> Iterator[Row]:
     yield from standby_rows()
-    yield handover_row("{release}", "one name")
-    yield handover_row("{release}-{number}", "a new name")
+    yield handover_row("order", "one name")
+    yield handover_row("order-{number}", "a new name")
