@@ -97,6 +97,14 @@ def test_only_watched_cells_are_sent(server):
         assert server.client.publish("politics:bc", "") == 0
         hears(server, second, "b*")
         second.hints.close()
+        until(lambda: server.client.publish("politics:b*", "") == 0)
+        assert channels(server) == {"a"}
+
+
+def test_quiet_channel_is_left_too(server):
+    with client(server.url) as register:
+        subscribed(register, "a")
+        subscribed(register, "b").hints.close()
         until(lambda: channels(server) == {"a"})
 
 
@@ -120,20 +128,23 @@ def test_each_watch_is_told_to_read_again_after_a_reconnection(server):
 
 
 @pytest.mark.usefixtures("no_pings")
-def test_threads_change_their_watches_over_tls_while_messages_arrive(tls):
+@pytest.mark.parametrize("scheme", ["redis", "rediss"])
+def test_threads_change_their_watches_while_messages_arrive(tls, scheme):
     server, url = tls
+    if scheme == "redis":
+        url = server.url
 
     def watch_briefly(number):
         counter = subscribed(register, f"cell {number}")
         server.client.publish("politics:kept", "")
         counter.hints.close()
 
-    with client(f"{url}&timeout={SOON:g}") as register, ThreadPoolExecutor(8) as pool:
+    with client(url) as register, ThreadPoolExecutor(8) as pool:
         kept = subscribed(register, "kept")
         (connection,) = server.client.client_list(_type="pubsub")
         list(pool.map(watch_briefly, range(400)))
-        until(lambda: channels(server) == {"kept"})
         until(lambda: kept.count == 401)
+        until(lambda: server.client.publish("politics:kept", "") and channels(server) == {"kept"})
         assert [each["id"] for each in server.client.client_list(_type="pubsub")] == [connection["id"]]
 
 

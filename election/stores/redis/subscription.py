@@ -4,29 +4,32 @@ A stream subscribes to the channel of each watched cell. If the user may not do 
 instead, and every write to any cell on the server then wakes its thread.
 
 The listener thread spends its time waiting for the socket, and waking it would take two more file descriptors for each
-store. So while it waits, the thread that adds or removes a watch sends the command itself.
+store. So while it waits, the thread that adds a watch sends the command itself.
 """
 
 import contextlib
 import functools
 import socket
+import ssl
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from selectors import EVENT_READ, BaseSelector
 
 from redis.connection import Connection
 from redis.exceptions import ResponseError
 
 from election.errors import StoreUnavailable
 from election.runtime.greenlets import real_threads
-from election.stores.idle_connection import is_readable
+from election.stores.idle_connection import new_selector
 from election.stores.notifications import HintStream
 from election.stores.redis.connection import ERRORS
 from election.stores.redis.permissions import may_subscribe, remember_if_refusal
 
 PING_SECONDS = 1.0
 """Time without a notification after which the subscriber pings the server."""
+MAX_COMMANDS_PER_SEND = 50
+"""This many fit in an empty socket buffer. Their responses wake the listener thread, which sends the next ones."""
 
 
 class Subscription(HintStream):
@@ -47,9 +50,9 @@ class Subscription(HintStream):
         self._unconfirmed = 0
         """How many of those commands have been sent, and have no response yet."""
         self._send_while_waiting: Callable[[], None] | None = None
-        """Sends the changes. It is only set while the listener thread leaves the connection alone."""
+        """Sends the changes. It is only set while the listener thread waits for a message."""
         self._lock = threading.Lock()
-        """Keeps the listener thread from resuming during that call, because TLS allows only one thread at a time."""
+        """Keeps the listener thread from resuming during that call."""
 
     def __iter__(self) -> Iterator[list[str] | None]:
         """Yield each name once it is subscribed, and again whenever its cell changes."""
@@ -63,34 +66,29 @@ class Subscription(HintStream):
             connection.disconnect()
 
     def want(self, name: str) -> None:
-        """Subscribe to this cell's channel."""
-        self._change(b"SUBSCRIBE", name)
+        """Subscribe to this cell's channel. Never waits for the server."""
+        self._queue(b"SUBSCRIBE", name)
+        self._send_if_possible()
 
     def forget(self, name: str) -> None:
-        """Unsubscribe from this cell's channel."""
-        self._change(b"UNSUBSCRIBE", name)
+        """Unsubscribe from this cell's channel at the next message or ping. Sending now would delay a handover."""
+        self._queue(b"UNSUBSCRIBE", name)
 
     def close(self) -> None:
         """End the iteration within `PING_SECONDS` seconds."""
         self._closed = True
 
-    def _change(self, command: bytes, name: str) -> None:
-        """Queue a command, and send it now unless the listener thread is about to. Never waits for the server."""
-        if self._uses_pattern:
-            return
-        self._changes.append((command, self._prefix + name.encode()))
-        with self._lock:
-            # If all commands are confirmed, the socket's buffer has room. Otherwise a response will wake the listener.
-            if self._send_while_waiting and not self._unconfirmed:
-                with contextlib.suppress(OSError):  # the listener finds the connection broken, and replaces it
-                    self._send_while_waiting()
+    def _queue(self, command: bytes, name: str) -> None:
+        if not self._uses_pattern:
+            self._changes.append((command, self._prefix + name.encode()))
 
     def _choose_subscription(self, connection: Connection) -> Callable[[], bool]:
         """Choose between channels and the pattern. Return a function that waits up to `PING_SECONDS` for a message."""
         # redis-py has no public way to get the socket, so a future version may leave us with the pattern.
         sock: socket.socket | None = getattr(connection, "_sock", None)
         if sock and may_subscribe(connection, self._prefix):
-            return functools.partial(self._wait_for_message, connection, sock)
+            send_changes = functools.partial(self._send_changes, connection, sock)
+            return functools.partial(self._wait_for_message, connection, send_changes, _tls_selector(sock))
         self._uses_pattern = True
         self._changes.clear()
         connection.send_command(b"PSUBSCRIBE", self._prefix + b"*")
@@ -125,38 +123,50 @@ class Subscription(HintStream):
             channel = message[-2]  # followed by the payload, or by the number of subscriptions
             yield [channel.removeprefix(self._prefix).decode(errors="replace")]
 
-    def _wait_for_message(self, connection: Connection, sock: socket.socket) -> bool:
+    def _wait_for_message(
+        self, connection: Connection, send_changes: Callable[[], None], tls_selector: BaseSelector | None
+    ) -> bool:
         """Return whether a message arrives within `PING_SECONDS`, and keep the subscriptions up to date meanwhile."""
-        send_changes = functools.partial(self._send_changes, connection, sock)
-        deadline = time.monotonic() + PING_SECONDS
-        while True:
-            send_changes()
-            if connection.can_read(0):  # redis-py and TLS have buffers of their own
-                return True
-            seconds = deadline - time.monotonic()
-            if seconds <= 0:
-                return False
+        send_changes()
+        if tls_selector and connection.can_read(0):  # a selector does not see the buffers of redis-py and TLS
+            return True
+        with self._lock:
+            self._send_while_waiting = send_changes
+        try:
+            self._send_if_possible()  # one may have been queued since, while nobody could send it
+            if tls_selector:
+                return bool(tls_selector.select(PING_SECONDS))
+            return connection.can_read(PING_SECONDS)
+        finally:
             with self._lock:
-                self._send_while_waiting = send_changes
-            try:
-                if not self._changes:  # one may have been queued while nobody could send it
-                    _wait_for_data(connection, sock, seconds)
-            finally:
-                with self._lock:
-                    self._send_while_waiting = None
+                self._send_while_waiting = None
+
+    def _send_if_possible(self) -> None:
+        """Send the queued commands if the listener thread is waiting, and the socket's buffer is sure to have room."""
+        with self._lock:
+            # While a command is unconfirmed, its response will wake the listener, which then sends the others.
+            if self._send_while_waiting and not self._unconfirmed:
+                with contextlib.suppress(OSError):  # the listener finds the connection broken, and replaces it
+                    self._send_while_waiting()
 
     def _send_changes(self, connection: Connection, sock: socket.socket) -> None:
-        commands = [self._changes.popleft() for _ in range(len(self._changes))]
-        if commands:
-            self._unconfirmed += len(commands)
+        if self._changes:
+            count = min(len(self._changes), MAX_COMMANDS_PER_SEND)
+            commands = [self._changes.popleft() for _ in range(count)]
+            self._unconfirmed += count
             # Not through redis-py: after an error it would reconnect, and the subscriptions would be lost unnoticed.
             sock.sendall(b"".join(connection.pack_commands(commands)))
 
 
-def _wait_for_data(connection: Connection, sock: socket.socket, seconds: float) -> None:
-    """Wait until data arrives, in such a way that another thread may send meanwhile."""
+def _tls_selector(sock: socket.socket) -> BaseSelector | None:
+    """Return a selector to wait in, if the listener must not be reading while another thread sends.
+
+    That is so for TLS, which allows one thread at a time. Green threads never run at the same time, and they get no
+    selector, because one that is not patched would block them all.
+    """
     has_green_threads = real_threads() is not None
-    if has_green_threads:  # they never run at the same time, and an unpatched `select` would block them all
-        connection.can_read(seconds)
-    else:
-        is_readable(sock, seconds)
+    if has_green_threads or not isinstance(sock, ssl.SSLSocket):
+        return None
+    selector = new_selector()  # it has no descriptor to close
+    selector.register(sock, EVENT_READ)
+    return selector
