@@ -95,8 +95,8 @@ def standby_rows() -> Iterator[Row]:
             for release, standby in standbys.items():
                 shares[release, rate].append((standby.ask() - before[release]) / seconds)
     for release, aim in (("today", "<= 1.5"), ("0.9.0", "")):
-        quiet = statistics.mean(shares[release, 0])
-        busy = statistics.mean(shares[release, WRITES_PER_SECOND])
+        quiet = statistics.median(shares[release, 0])
+        busy = statistics.median(shares[release, WRITES_PER_SECOND])
         what = f"redis, {release}: CPU of an idle standby beside {WRITES_PER_SECOND} writes a second / beside none"
         yield what, f"{busy:.2%} of a core ({quiet:.2%})", f"{busy / quiet:.2f}", aim
 
