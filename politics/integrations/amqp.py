@@ -265,7 +265,8 @@ class ElectedConsumer(Daemon):
             assert state.outcome is not None
             why = _explain(state.outcome.exception(), self._politics_broker)
             self._politics_health.blocked(f"cannot consume: {why}")
-            if self._politics_log_throttle.due(why):  # one host's outage must not hide another's wrong certificate
+            # Throttle each host by itself, so that one's outage does not hide another's wrong certificate.
+            if self._politics_log_throttle.due(f"no messages from {self._politics_broker.host}"):
                 log.warning(
                     "%s: cannot consume from %s: %s: retrying", self.group, shown_url(self._politics_broker), why
                 )
