@@ -306,6 +306,7 @@ def test_doctor_blames_a_provider_that_hangs(account: Account, opened: Opened, m
 
 
 @pytest.mark.nightly
+@pytest.mark.real_time(reason="the check blames the provider only if that has used over half of the check's 7 s")
 @on("redis")
 def test_health_check_blames_a_provider_that_hangs(account: Account) -> None:
     url = account.url.replace(":password", ":hang")

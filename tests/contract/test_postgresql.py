@@ -395,7 +395,10 @@ def test_errors_and_repr_never_contain_the_password(postgresql: PostgreSQLServer
         assert "hunter2" not in f"{error}{error.__cause__}{register!r}"
 
 
-def test_status_and_doctor_redact_the_password(postgresql: PostgreSQLServer, opened: Opened, name: str) -> None:
+def test_status_and_doctor_redact_the_password(
+    postgresql: PostgreSQLServer, opened: Opened, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("politics.ops.doctor.probe.WATCH_TIMEOUT_SECONDS", DEADLINE)
     url = postgresql.url.replace("postgres@", "postgres:hunter2@")
     opened(url).swap(name, b"", None)
     seen = politics("status", name, "--store", url)

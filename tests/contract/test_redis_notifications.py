@@ -255,7 +255,8 @@ def test_busy_server_does_not_select_the_pattern(monkeypatch):
         assert (server.client.pubsub_numpat(), channels(server)) == (0, {"a"})
 
 
-def test_doctor_suggests_the_missing_permissions(server):
+def test_doctor_suggests_the_missing_permissions(server, monkeypatch):
+    monkeypatch.setattr("politics.ops.doctor.probe.WATCH_TIMEOUT_SECONDS", DEADLINE)
     urls = add_user(server, name="new"), add_user(server, "-subscribe", "-unsubscribe", name="old")
     new, old = (politics("doctor", "--store", f"{url}?timeout={SOON:g}") for url in urls)
     assert "+subscribe" in old.out

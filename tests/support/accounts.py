@@ -100,8 +100,9 @@ class Account:
             self.server.sql(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{self.user}'")
         elif self.kind == "mysql":
             sessions = self.server.sql("SELECT id FROM information_schema.processlist WHERE user = %s", self.user)
-            for (session,) in sessions:
-                with contextlib.suppress(pymysql.MySQLError):  # it has just ended
-                    self.server.sql(f"KILL {session}")
+            with self.server.connection() as connection:  # only one, because each loads the system's certificates
+                for (session,) in sessions:
+                    with contextlib.suppress(pymysql.MySQLError):  # it has just ended
+                        connection.query(f"KILL {session}")
         else:
             self.server.client.execute_command("CLIENT", "KILL", "USER", self.user)
