@@ -217,11 +217,12 @@ def test_accepted_url_shows_no_part_of_its_password(caplog: pytest.LogCaptureFix
 
     def getaddrinfo(*_: object) -> Any:
         shown.append(repr(consumer))
-        raise socket.gaierror(f"failure {len(shown)}")  # each one is logged, because they differ
+        raise socket.gaierror(f"failure {len(shown)}")
 
     consumer = consumer_of(urls)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(socket, "getaddrinfo", getaddrinfo)
+        patch.setattr("election.retries.LogThrottle.due", lambda *_: True)  # log each failure
         with consumer:
             until(lambda: "failure 3" in caplog.text)
     text = caplog.text + "".join(shown)
