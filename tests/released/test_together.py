@@ -84,6 +84,7 @@ def rolling_upgrade(stage: Stage, versions: Versions, rng: random.Random, work: 
     return alive
 
 
+@pytest.mark.timeout(600)  # it goes through every release
 @pytest.mark.parametrize(("store", "on_failover"), [("old_memcached", "rerun"), ("old_store", "skip")])
 def test_one_worker_leads_and_only_interrupted_iterations_repeat(
     request: pytest.FixtureRequest,

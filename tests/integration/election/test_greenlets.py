@@ -54,6 +54,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
             yield first.url if request.param == "one memcached" else f"{first.url},{second.address}"
 
 
+@pytest.mark.real_time(reason="the backup renewer must act in the last half of a 3 s lease, which one pause outlasts")
 @pytest.mark.parametrize("early", ["before", "after"])
 @pytest.mark.parametrize("patch", ["gevent", "eventlet"])
 def test_lease_is_renewed_while_a_c_driver_blocks_all_greenlets(url: str, patch: str, early: str) -> None:
