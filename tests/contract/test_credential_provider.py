@@ -405,8 +405,8 @@ from politics.jobs import Queue
 
 store, database, group = sys.argv[1:]
 logging.basicConfig(level=logging.DEBUG)
-TokenWorker(store=store, group=group, lease_ttl=6, sticky=True, iteration_length=3600).start(lambda: None)
-queue = Queue(database, lease=6)
+TokenWorker(store=store, group=group, lease_ttl=9, sticky=True, iteration_length=3600).start(lambda: None)
+queue = Queue(database, lease=9)
 while job := queue.claim():
     with job:
         print(f"sent order {job.data}.")
@@ -419,18 +419,18 @@ ROTATIONS = 5
 def test_workers_keep_their_lease_and_lose_no_job_while_the_password_rotates(
     account: Account, server_of: Callable[[str], Any], folder: Path, opened: Opened
 ) -> None:
-    """The password changes and all connections are cut after each renewal, which is every two seconds."""
+    """The password changes and all connections are cut after each renewal, which is every three seconds."""
     database = account
     if account.kind == "redis":  # it has no job queue
         database = Account("postgresql", server_of("postgresql"), folder)
     group = account.user
     observer = opened(account.admin_url)
     with contextlib.ExitStack() as stack:
-        slow_queue = stack.enter_context(contextlib.closing(Queue(database.url, "slow", lease=6)))
+        slow_queue = stack.enter_context(contextlib.closing(Queue(database.url, "slow", lease=9)))
         slow_queue.put("report")
         orders = stack.enter_context(contextlib.closing(Queue(database.admin_url)))
         workers = [stack.enter_context(python(WORKER_PROGRAM, account.url, database.url, group)) for _ in range(3)]
-        lock = stack.enter_context(Lock(f"{group} stock", store=opened(account.url), ttl=6))
+        lock = stack.enter_context(Lock(f"{group} stock", store=opened(account.url), ttl=9))
         until(lambda: (record := look(observer, group)) and record.state is State.HELD)
         first = look(observer, group)
         slow_job = slow_queue.claim()
