@@ -17,7 +17,7 @@ from tests.released import run_released
 from tests.support.commands import politics
 from tests.support.overview import run
 from tests.support.processes import python, running
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 WORKER = """
 import os, sys
@@ -60,7 +60,7 @@ def test_crashed_and_stopped_runs_are_interrupted_and_forget_deletes_them(memcac
 
 def test_lock_records_each_command(old_store):
     name = "é" * 40  # the longest valid name
-    lock = ("lock", name, "--store", old_store, "--ttl", "1")
+    lock = ("lock", name, "--store", old_store, "--ttl", f"{STEADY_TTL:g}")
     script = "echo up; while kill -0 $PPID; do sleep 0.1; done"  # also exits if the watchdog is not armed yet
     with running(sys.executable, "-m", "politics", *lock, "--", "sh", "-c", script) as process:
         process.line("up")
