@@ -8,6 +8,7 @@ import random
 import signal
 import sys
 import threading
+import traceback
 import uuid
 import warnings
 from collections.abc import Callable, Iterator
@@ -201,7 +202,7 @@ def sending_ctrl_c(pause: Callable[[], float], stores: Stores) -> Iterator[Calla
         nonlocal armed
         if unraisable.exc_type is KeyboardInterrupt:
             armed = True  # a finalizer swallowed it, so try again
-        elif not is_half_built_by_a_library(unraisable.exc_value):
+        elif not is_half_built_by_a_library(unraisable.exc_value) and not is_half_started(unraisable.exc_value):
             hook(unraisable)
 
     hook, sys.unraisablehook = sys.unraisablehook, ignored
@@ -224,6 +225,18 @@ def is_half_built_by_a_library(error: BaseException | None) -> bool:
     """Return whether a client library's finalizer missed an attribute, because Ctrl-C interrupted the constructor."""
     package = type(error.obj).__module__.partition(".")[0] if isinstance(error, AttributeError) else None
     return package in ("http", "urllib3", "pymysql")
+
+
+def is_half_started(error: BaseException | None) -> bool:
+    """Return whether a new thread died before it ran anything, because Ctrl-C interrupted `Thread.start`.
+
+    CPython's `Event.wait` can then release its lock twice, the second time while the new thread holds it.
+    """
+    first = error.__context__ if isinstance(error, KeyError) else error  # the thread's clean-up may fail too
+    if not isinstance(first, RuntimeError):
+        return False
+    calls = [frame.name for frame in traceback.extract_tb(first.__traceback__)]
+    return calls[-3:] == ["_bootstrap_inner", "set", "__exit__"]
 
 
 def test_ctrl_c_at_any_point_leaves_the_register_usable(stores: Stores, name: str) -> None:
