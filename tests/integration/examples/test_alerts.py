@@ -118,6 +118,7 @@ def fired(prometheus: Prometheus) -> set[tuple[str, str]]:
     return {(alert["alertname"], alert["group"]) for alert in prometheus.query('ALERTS{alertstate="firing"}[1h]')}
 
 
+@pytest.mark.real_time(reason="Prometheus's timers are shortened: six seconds of failed scrapes fire an alert")
 def test_each_fault_fires_its_alert_and_a_rolling_deployment_fires_none(tmp_path: Path, memcached: Memcached) -> None:
     others = {"PoliticsNoWorker", "PoliticsGroupLabelClash"}  # test_on_call.py causes the second
     assert {name for name, _ in EXPECTED} | others == {*re.findall(r"alert: (\w+)", RULES)}

@@ -473,6 +473,7 @@ def test_background_processes_get_time_to_finish(locks: Locks) -> None:
     assert (outcome.status, outcome.err, log.read_text()) == (0, "", "all\n")
 
 
+@pytest.mark.real_time(reason="a paused process cannot send a signal in time")
 def test_failed_renewal_sends_sigterm_before_the_lease_expires(locks: Locks) -> None:
     script = "trap 'echo $EPOCHREALTIME; exit 0' TERM; echo ready; sleep 60 & wait"
     run = locks.start("bash", "-c", script, options=KILLABLE)
@@ -484,6 +485,7 @@ def test_failed_renewal_sends_sigterm_before_the_lease_expires(locks: Locks) -> 
     assert "not renewed" in said
 
 
+@pytest.mark.real_time(reason="a paused process cannot send a signal in time")
 @pytest.mark.parametrize("fault", ["unrenewed", "stopped", "killed"])
 def test_command_that_ignores_sigterm_never_outlives_the_lease(locks: Locks, fault: str) -> None:
     run = locks.start(sys.executable, "-c", STUBBORN, str(locks.directory), options=KILLABLE)
