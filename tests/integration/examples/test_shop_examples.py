@@ -25,8 +25,10 @@ pytestmark = pytest.mark.nightly
 WEB = ROOT / "examples" / "web"
 BIN = Path(sys.executable).parent
 JOB = "shop/send_reports"
+# uvicorn's health check must outlast a slow start, but end well before `DEADLINE`: if we kill a process that has not
+# answered it yet, uvicorn handles no signal until the check times out.
 SERVERS = {
-    "fastapi": (".", "uvicorn fastapi_shop:app --app-dir . --workers 2 --timeout-worker-healthcheck 60 --port {port}"),
+    "fastapi": (".", "uvicorn fastapi_shop:app --app-dir . --workers 2 --timeout-worker-healthcheck 30 --port {port}"),
     "django": ("django_shop", "gunicorn shop.wsgi --workers 2 --preload --bind 127.0.0.1:{port}"),
     "flask": ("flask_shop", "gunicorn app:app --workers 2 --bind 127.0.0.1:{port}"),
 }
