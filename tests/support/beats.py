@@ -105,7 +105,7 @@ class Beats:
             if beat.popen.poll() is None and "worker" in beat.popen.args:
                 beat.stop()  # also stops its children
             beat.kill()
-            beat.result()
+            print(beat.result()[1])  # pytest shows it after a failure
             assert beat.popen.stdout
             beat.popen.stdout.close()
 
