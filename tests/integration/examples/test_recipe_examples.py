@@ -16,6 +16,8 @@ from tests.support.waiting import DEADLINE, until
 RECIPES = ROOT / "examples" / "recipes"
 BIN = Path(sys.executable).parent
 POLITICS = (sys.executable, "-c", "from politics.cli import main; main()")
+LOCK_TTL = ("--ttl", "9")
+"""`politics lock` stops its command once a renewal is late by a third of the lease, so this outlasts a 2 s stall."""
 
 
 def leader(store: str, group: str) -> int:
@@ -59,7 +61,7 @@ def test_celery_beat_fails_over(tmp_path: Path, old_store: str) -> None:
 def test_rq_cron_fails_over(old_store: str) -> None:
     with RedisServer() as broker, contextlib.ExitStack() as stack:
         cron = (BIN / "rq", "cron", "--path", RECIPES, "--url", broker.url, "rq_cron")
-        lock = (*POLITICS, "lock", "shop-cron", "--store", old_store, "--ttl", "6", "--", *cron)
+        lock = (*POLITICS, "lock", "shop-cron", "--store", old_store, *LOCK_TTL, "--", *cron)
         locks = [stack.enter_context(running(*lock)) for _ in range(2)]
 
         def jobs() -> int:
@@ -81,7 +83,7 @@ def test_rq_cron_fails_over(old_store: str) -> None:
 def test_huey_consumer_fails_over(tmp_path: Path, old_store: str) -> None:
     consumer = (BIN / "huey_consumer", "huey_shop.huey", "--workers", "1")
     env = {"HUEY_FILE": str(tmp_path / "huey.db"), "PYTHONPATH": f"{RECIPES}{os.pathsep}{ROOT}"}
-    lock = (*POLITICS, "lock", "shop-huey", "--store", old_store, "--ttl", "6", "--", *consumer)
+    lock = (*POLITICS, "lock", "shop-huey", "--store", old_store, *LOCK_TTL, "--", *consumer)
     with running(*lock, env=env) as one, running(*lock, env=env) as other:
         first = successor(old_store, "shop-huey", one, other)
         first.line("polled the bank")

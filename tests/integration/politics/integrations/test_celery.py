@@ -28,7 +28,7 @@ from tests.support.processes import Process, suspend
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.proxy import Proxy
 from tests.support.servers.redis import RedisServer
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 pytestmark = pytest.mark.nightly
 
@@ -140,7 +140,7 @@ def test_position_survives_a_store_restart(make_beats: MakeBeats, own_memcached:
 
 def test_ticks_are_caught_up_after_a_broker_outage(beats: Beats, broker: RedisServer) -> None:
     for _ in range(2):
-        beats.start()
+        beats.start(settings=json.dumps({"politics_lease_ttl": STEADY_TTL}))
     beats.wait_for_more()
     for beat in beats.running:
         suspend(beat.popen)

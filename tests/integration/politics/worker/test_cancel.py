@@ -9,7 +9,7 @@ import pytest
 from politics import Group
 from tests.support import commands
 from tests.support.processes import running, suspend
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 APP = """
 import asyncio, signal, sys, threading
@@ -31,7 +31,7 @@ class Deaf(TokenWorker):
     perform = staticmethod(deaf)
 
 if __name__ == "__main__":  # as in a web application
-    Deaf(store=sys.argv[1], lease_ttl=2.0, announce="announce" in sys.argv).start()
+    Deaf(store=sys.argv[1], lease_ttl=LEASE_TTL, announce="announce" in sys.argv).start()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     threading.Event().wait()
 """
@@ -44,7 +44,7 @@ def name():
 
 @pytest.fixture
 def app(name, tmp_path):
-    (tmp_path / "app.py").write_text(APP.replace("NAME", name))
+    (tmp_path / "app.py").write_text(APP.replace("NAME", name).replace("LEASE_TTL", str(STEADY_TTL)))
     return tmp_path / "app.py"
 
 
