@@ -48,8 +48,8 @@ def require() -> None:
     assert not errors, f"Cannot create network namespaces ({errors[0]}): {NAMESPACE_HINT}"
 
 
-def inside(module: str, *arguments: str) -> str:
-    """Run a module in new namespaces and return its output.
+def inside(module: str, *arguments: str, seconds: float = 110) -> str:
+    """Run a module in new namespaces, for at most `seconds`, and return its output.
 
     Raises:
         AssertionError: The module failed, or this system does not allow creating namespaces.
@@ -57,7 +57,7 @@ def inside(module: str, *arguments: str) -> str:
     require()
     command = [*INSIDE, sys.executable, "-m", module, *arguments]
     environment = {name: value for name, value in os.environ.items() if name != "POLITICS_INTERFACES"}
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=110)
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=seconds)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

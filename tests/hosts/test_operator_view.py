@@ -7,6 +7,11 @@ import pytest
 from tests.hosts.network import inside
 from tests.hosts.own_stores import STORES
 
+LIMIT_SECONDS = 300
+"""For a situation and all its views. Each of their waits has its own deadline, and on a busy host the waits add up."""
+
+pytestmark = pytest.mark.timeout(LIMIT_SECONDS + 10)
+
 SERVERS = [store for store in STORES if store != "sqlite"]
 PERSISTENT_SERVERS = [store for store in SERVERS if store not in ("memcached", "sharded")]
 TABLE = {
@@ -25,7 +30,7 @@ TABLE = {
 
 
 def mismatches(situation: str, store: str) -> str:
-    return "\n".join(json.loads(inside("tests.hosts.operator_view", situation, store)))
+    return "\n".join(json.loads(inside("tests.hosts.operator_view", situation, store, seconds=LIMIT_SECONDS)))
 
 
 @pytest.mark.parametrize("store", STORES)

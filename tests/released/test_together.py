@@ -203,6 +203,7 @@ def test_tick_enqueues_its_job_once(tmp_path: Path, recent: Versions) -> None:
         assert jobs.queue("default").size() == 1
 
 
+@pytest.mark.timeout(600)  # it starts five beats in turn, none of them from the fork server
 def test_celery_beat_failover_misses_no_task_and_repeats_at_most_one(
     make_beats: MakeBeats, old_store: str, recent: Versions
 ) -> None:
