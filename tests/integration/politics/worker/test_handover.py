@@ -48,7 +48,7 @@ def test_sigterm_lets_the_run_finish_but_ctrl_c_does_not(tmp_path, old_memcached
     (tmp_path / "app.py").write_text(APPLICATION)
     options = "--store", old_memcached.url, "--lease-ttl", "4", "--finish-on-stop", "--grace", "5m"
     with running(sys.executable, "-m", "politics", "run", f"{tmp_path}/app.py:{target}", *options) as process:
-        process.line("started")
+        until(lambda: "started" in process.lines)  # the whole line: a log line may contain the word
         process.popen.send_signal(signal.Signals[number])
         if number == "SIGTERM":
             process.line("to finish")
