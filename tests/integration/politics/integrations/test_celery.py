@@ -186,7 +186,7 @@ def test_hung_beat_resigns(old_store: str, monkeypatch: pytest.MonkeyPatch, capl
             return super().is_due(last_run_at)
 
     app = Celery("shop", broker="memory://", set_as_current=False)
-    app.conf.update(politics_store=old_store, politics_lease_ttl=0.5)
+    app.conf.update(politics_store=old_store, politics_lease_ttl=STEADY_TTL)
     app.conf.beat_schedule = {"tick": {"task": "tick", "schedule": Silent(3600.0, app=app)}}
     beat = politics_celery.LeaderScheduler(app)
 
@@ -197,11 +197,14 @@ def test_hung_beat_resigns(old_store: str, monkeypatch: pytest.MonkeyPatch, capl
 
     thread = threading.Thread(target=run)
     thread.start()
-    until(lambda: "stuck: resigning. It is at test_celery.py" in caplog.text)
-    answer.set()
-    until(lambda: "now a standby: resigned" in caplog.text)
-    ended.set()
-    thread.join()
+    try:
+        until(lambda: "stuck: resigning. It is at test_celery.py" in caplog.text)
+        answer.set()
+        until(lambda: "now a standby: resigned" in caplog.text)
+    finally:
+        ended.set()
+        answer.set()
+        thread.join()
 
 
 BAD = """
