@@ -35,7 +35,8 @@ from tests.support.shard_members import Members
 from tests.support.ticks import check_each_second, make_ticking
 from tests.support.waiting import DEADLINE, SOON, until
 
-pytestmark = pytest.mark.nightly
+# Many tests go through every release, and a released version cannot start from the fork server.
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
 Versions = dict[str, tuple[str, ...]]
 """Maps each version to its command prefix; see the `versions` fixture."""
@@ -84,7 +85,6 @@ def rolling_upgrade(stage: Stage, versions: Versions, rng: random.Random, work: 
     return alive
 
 
-@pytest.mark.timeout(600)  # it goes through every release
 @pytest.mark.parametrize(("store", "on_failover"), [("old_memcached", "rerun"), ("old_store", "skip")])
 def test_one_worker_leads_and_only_interrupted_iterations_repeat(
     request: pytest.FixtureRequest,
@@ -203,7 +203,6 @@ def test_tick_enqueues_its_job_once(tmp_path: Path, recent: Versions) -> None:
         assert jobs.queue("default").size() == 1
 
 
-@pytest.mark.timeout(600)  # it starts five beats in turn, none of them from the fork server
 def test_celery_beat_failover_misses_no_task_and_repeats_at_most_one(
     make_beats: MakeBeats, old_store: str, recent: Versions
 ) -> None:
