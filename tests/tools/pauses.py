@@ -34,13 +34,20 @@ KINDS = {
     "all": Pauses(all_processes=True, seconds=2.0, mean_gap_seconds=6.0),
     "one": Pauses(all_processes=False, seconds=0.3, mean_gap_seconds=1.0),
 }
+TERMINAL_FIELD = 4
+"""The index of the controlling terminal in `stat_fields`. Its value is 0 without one."""
+
+
+def stat_fields(pid: int) -> list[str]:
+    """Return the fields of /proc/PID/stat from the state on, or none if the process has exited."""
+    return read_proc(Path(f"/proc/{pid}/stat")).rpartition(")")[2].split()
 
 
 def process_tree(root: int) -> list[int]:
     """Return `root` and its descendants, parents first."""
     children = defaultdict(list)
     for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
-        if fields := read_proc(Path(f"/proc/{pid}/stat")).rpartition(")")[2].split():
+        if fields := stat_fields(pid):
             children[int(fields[1])].append(pid)
     tree = [root]
     for pid in tree:
@@ -50,6 +57,12 @@ def process_tree(root: int) -> list[int]:
 
 def is_stopped(pid: int) -> bool:
     return state(Path(f"/proc/{pid}/stat")) == "T"
+
+
+def is_on_a_tests_terminal(pid: int) -> bool:
+    """Return whether the process has a controlling terminal other than ours."""
+    fields = stat_fields(pid)
+    return bool(fields) and fields[TERMINAL_FIELD] not in ("0", stat_fields(os.getpid())[TERMINAL_FIELD])
 
 
 def has_pending_stop(pid: int) -> bool:
@@ -72,6 +85,8 @@ def paused(pids: list[int]) -> Iterator[None]:
     stopped_by_us = []
     try:
         for pid in pids:
+            if is_on_a_tests_terminal(pid):  # there, SIGSTOP is not a stall: job control takes it for Ctrl-Z
+                continue
             if not has_pending_stop(pid) and not is_stopped(pid):
                 stopped_by_us.append(pid)
                 send(pid, signal.SIGSTOP)

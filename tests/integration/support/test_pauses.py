@@ -1,6 +1,7 @@
 """`make repeat PAUSES=...` stops only the processes of its own command, and leaves none of them stopped."""
 
 import contextlib
+import os
 import signal
 import subprocess
 import sys
@@ -59,6 +60,22 @@ def test_process_that_a_test_has_frozen_stays_frozen() -> None:
             until(lambda: is_stopped(during.pid) and is_stopped(never.pid))
             suspend(during)
         assert [is_stopped(process.pid) for process in (before, during, never)] == [True, True, False]
+
+
+def test_process_on_a_terminal_of_its_own_is_not_paused() -> None:
+    keyboard, terminal = os.openpty()
+    program = "import os; os.login_tty(os.dup(0)); print('ready'); input()"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=terminal) as job, reading("exec cat") as other:
+        try:
+            os.read(keyboard, 1)
+            with paused([job.pid, other.pid]):
+                until(lambda: is_stopped(other.pid))
+                os.write(keyboard, b"\n")
+                assert job.wait(DEADLINE) == 0
+        finally:
+            job.kill()
+            os.close(keyboard)
+            os.close(terminal)
 
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
