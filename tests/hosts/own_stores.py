@@ -15,6 +15,9 @@ from tests.support.servers import etcd, kubernetes, mysql, postgresql, redis, zo
 from tests.support.servers.aged_memcached import AgedMemcached
 from tests.support.waiting import until
 
+TIMEOUT_SECONDS = 3
+"""For requests to a server. The default timeouts do not outlast a 2 s stall."""
+
 
 class OwnStore:
     """A store on the current host's loopback.
@@ -66,13 +69,18 @@ class OwnStore:
         self.create()
 
 
+def with_timeout(url: str) -> str:
+    """Add `TIMEOUT_SECONDS` to a URL, unless it has a timeout already."""
+    return url if "timeout=" in url else f"{url}?timeout={TIMEOUT_SECONDS}"
+
+
 def single(run_server: Callable[[], contextlib.AbstractContextManager[Any]]) -> type[OwnStore]:
     """Return the type of store that consists of this one server."""
 
     class Single(OwnStore):
         def _start_servers(self, ports: Iterator[int]) -> list[Any]:
             server = self._stack.enter_context(run_server())
-            self.url = server.url
+            self.url = with_timeout(server.url)
             return [server]
 
     return Single
@@ -84,7 +92,7 @@ def memcached(scheme: str, count: int) -> type[OwnStore]:
     class Memcached(OwnStore):
         def _start_servers(self, ports: Iterator[int]) -> list[Any]:
             servers = [self._stack.enter_context(AgedMemcached(next(ports))) for _ in range(count)]
-            self.url = f"{scheme}://{','.join(server.address for server in servers)}"
+            self.url = with_timeout(f"{scheme}://{','.join(server.address for server in servers)}")
             return servers
 
         def lose_data(self) -> None:
@@ -109,7 +117,7 @@ class Sentinel(OwnStore):
     def _start_servers(self, ports: Iterator[int]) -> list[Any]:
         master = self._stack.enter_context(stores.replicated_redis())
         self._sentinel = self._stack.enter_context(redis.Sentinel(master.port))
-        self.url = f"redis+sentinel://{self._sentinel.address}/mymaster"
+        self.url = with_timeout(f"redis+sentinel://{self._sentinel.address}/mymaster")
         return [master]
 
     def fail_over(self) -> None:
