@@ -30,6 +30,7 @@ MOVED_MODULES = {
     "politics.group.membership": "politics.peers.membership",
     "politics.group.peers": "politics.peers.peer",
     "politics.integrations.amqp_effort": "politics.integrations.amqp_retry",
+    "politics.integrations.amqp_health": "politics.integrations.health",
     "politics.jobs.causes": "politics.jobs.error_hints",
     "politics.jobs.data": "politics.jobs.validation",
     "politics.jobs.holds": "politics.jobs.lease_renewer",
@@ -99,6 +100,7 @@ MOVED_MODULES = {
 
 RENAMED = {
     "politics": {"BadAddress": "politics.BadStoreURL"},
+    "politics.integrations.amqp_health": {"ConsumerHealth": "politics.integrations.health.IntegrationHealth"},
     "politics.runtime.run": {"Run": "politics.runtime.life_cycle.LifeCycle"},
     "politics.settings": {"unnamed": "election.stores.default_store.explain_default_store"},
     "politics.sharding.run": {"ShardRun": "politics.sharding.life_cycle.ShardLifeCycle"},

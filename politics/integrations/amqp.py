@@ -44,9 +44,9 @@ from politics.integrations.amqp_connection import (
     mask_url_parts,
     shown_url,
 )
-from politics.integrations.amqp_health import ConsumerHealth
 from politics.integrations.amqp_retry import MessageRetrier, queue_of
 from politics.integrations.amqp_url import PASSWORD_HINT, split_urls, tls_arguments, without_tls_options
+from politics.integrations.health import IntegrationHealth
 from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.daemon import Daemon, run_in_foreground
@@ -246,7 +246,7 @@ class ElectedConsumer(Daemon):
         term.lost.subscribe(self._politics_wake.set)
         max_outage = max(MAX_OUTAGE_SECONDS, 3 * self._politics_ttl)
         dead_letter = functools.partial(self._politics_dead_letter, term)
-        self._politics_health = ConsumerHealth(streak, self._politics_clock)
+        self._politics_health = IntegrationHealth(streak, self._politics_clock)
         retrier = MessageRetrier(
             self.group,
             self._politics_work,

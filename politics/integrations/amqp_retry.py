@@ -16,7 +16,7 @@ from tenacity import RetryCallState, retry_if_exception
 from election import LeadershipLost, LeaseTerm
 from election.clock import Clock
 from election.retries import retrying
-from politics.integrations.amqp_health import ConsumerHealth
+from politics.integrations.health import IntegrationHealth
 from politics.runtime.error_text import summarize
 from politics.runtime.validation import describe_unrun_result
 
@@ -60,7 +60,7 @@ class MessageRetrier:
         term: LeaseTerm,
         wake: threading.Event,
         clock: Clock,
-        health: ConsumerHealth,
+        health: IntegrationHealth,
     ) -> None:
         self._group = group
         self._work = work

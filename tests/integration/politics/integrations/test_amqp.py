@@ -18,7 +18,7 @@ from election.cell import read_record
 from election.clock import SystemClock
 from election.testing import FaultyStore
 from politics import Term, TokenWorker
-from politics.integrations import amqp_health
+from politics.integrations import health
 from politics.integrations.amqp import ElectedConsumer
 from politics.worker import process_all
 from politics.worker.slots import Failures, read_failures
@@ -230,7 +230,7 @@ def test_dead_letter_queue_is_declared_again_after_it_was_deleted(
 def test_consumer_records_why_it_makes_no_progress(
     rabbitmq: RabbitMQ, queue: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(amqp_health, "TOLERATED_OUTAGE_SECONDS", 0.0)
+    monkeypatch.setattr(health, "TOLERATED_OUTAGE_SECONDS", 0.0)
     register, fixed = FaultyStore(SystemClock()).link(), threading.Event()
     handler = RecordingHandler(lambda _message, _term: 1 / fixed.is_set())
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from kombu import Queue
 
-from politics.integrations import amqp, amqp_health
+from politics.integrations import amqp, health
 from politics.integrations.amqp import ElectedConsumer
 from tests.support.certificates import make_certificates
 from tests.support.commands import politics
@@ -48,7 +48,7 @@ def test_certificate_of_another_host_is_refused_until_the_check_is_off(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", f"{certificates}/ca.pem")
-    monkeypatch.setattr(amqp_health, "TOLERATED_OUTAGE_SECONDS", 0.0)
+    monkeypatch.setattr(health, "TOLERATED_OUTAGE_SECONDS", 0.0)
     publish(server, "refused", "a")
     url = f"amqps://127.0.0.1:{server.tls_port}//"
     seen = list[str]()
@@ -91,7 +91,7 @@ def test_consumer_and_dead_letters_fail_over_to_the_host_that_the_certificate_na
 def test_virtual_host_that_may_be_a_password_is_removed_from_the_brokers_error(
     server: RabbitMQ, old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(amqp_health, "TOLERATED_OUTAGE_SECONDS", 0.0)
+    monkeypatch.setattr(health, "TOLERATED_OUTAGE_SECONDS", 0.0)
     monkeypatch.setattr(amqp, "MAX_OUTAGE_SECONDS", 0.0)
     caplog.set_level(logging.INFO, "politics")
     url = f"amqp://localhost:{server.port}/Zk9xQw7e@prod"

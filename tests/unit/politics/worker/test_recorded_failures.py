@@ -9,7 +9,7 @@ from election.clock import SystemClock
 from election.record import Record, State
 from election.testing import FakeClock, FaultyStore
 from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
-from politics.integrations.amqp_health import ConsumerHealth
+from politics.integrations.health import IntegrationHealth
 from politics.leading import WhileLeading, work_while_leading
 from politics.worker.slots import MANY_INTERRUPTIONS, Failures, read_failures
 from politics.worker.streak import FailureStreak
@@ -239,7 +239,7 @@ def test_short_outage_counts_once_however_many_hosts_try():
 def test_consumer_tolerates_a_short_outage_and_remembers_a_dead_letter():
     clock = FakeClock()
     streak = FailureStreak(clock)
-    health = ConsumerHealth(streak, clock)
+    health = IntegrationHealth(streak, clock)
     counts = []
     for _ in range(8):
         health.blocked("no broker")
