@@ -251,11 +251,10 @@ class Board:
         """Deliver changes to the participants' callbacks."""
         known = [self._notices, *self._reader.notices()]
 
-        # 1. Forget that the due suspects were delivered, so that step 3 delivers those that still exist again.
-        for (kind, callback, name), due in list(self._suspects.items()):
-            if due <= uptime():
-                del self._suspects[kind, callback, name]
-                self._delivered.get((kind, callback), {}).pop(name, None)
+        # 1. Collect the due suspects. Step 3 delivers those that still exist, even if they have not changed.
+        due_suspects = {suspect for suspect, due in list(self._suspects.items()) if due <= uptime()}
+        for suspect in due_suspects:
+            del self._suspects[suspect]
 
         # 2. Drop the subscribers that have left. New ones have been told nothing.
         subscribers = {(participant.kind, participant.heard) for participant in self._participants}
@@ -267,7 +266,7 @@ class Board:
             self._delivered[kind, callback] = current
             gone = dict.fromkeys(before.keys() - current.keys())  # the callback gets None for these
             for name, properties in {**gone, **current}.items():
-                if before.get(name) != properties:
+                if before.get(name) != properties or (kind, callback, name) in due_suspects:
                     try:
                         callback(name, properties)
                     except Exception:  # one bad announcement must not hide the others

@@ -177,7 +177,8 @@ class BoardReader:
             pulse_version = pulse.version if pulse else None
             # `read` calls `_forget_departed` next, which fills in the epoch.
             self.known[key] = RemoteProcess(epoch="", sheet=sheet, pulse=pulse_version, since=uptime(), alive=alive)
-        elif sheet:
+        # A process that died before it listed its new revision has the same sheet at every read.
+        elif sheet and sheet != self.known[key].sheet:
             process = self.known[key]
             process.sheet = sheet
             process.saw_sign_of_life(uptime())

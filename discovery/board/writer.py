@@ -63,7 +63,8 @@ class BoardWriter:
         is_sheet_lost = version is None or version != self._sheet_version
         if is_sheet_lost or notices != self.sheet.notices:
             self.sheet = self.sheet._replace(revision=self.sheet.revision + 1, notices=notices)
-            self._sheet_version = _put(store, sheet_key(self.id), self.sheet.encode(), self._sheet_version)
+            self._sheet_version = None  # if the write fails, the sheet counts as lost, so the next poll writes it
+            self._sheet_version = _put(store, sheet_key(self.id), self.sheet.encode(), version)
 
         # 3. List the sheet's revision, which makes readers fetch it.
         if roster.revisions.get(self.id) != self.sheet.revision:

@@ -18,8 +18,8 @@ from discovery import Registry
 from discovery.beacon import new_name
 from discovery.board import Board, BoardParticipant, Notices
 from discovery.board.cells import ROSTER, pulse_key, read_roster, sheet_key
-from discovery.board.reader import MONITORED_NEIGHBOURS
-from discovery.board.writer import BoardWriter
+from discovery.board.reader import MONITORED_NEIGHBOURS, BoardReader
+from discovery.board.writer import BoardWriter, enroll
 from discovery.errors import BadAnnouncement, DiscoveryError, ServiceNotFound, ServiceTaken
 from discovery.registry import Service
 from discovery.registry.offer import Offer
@@ -380,6 +380,81 @@ def test_keys_are_collected_wherever_a_process_is_killed(join, writes):
     join(store, {"survivor": {}})
     until(lambda: killed.id not in listed(store))
     assert [name for name in store.written if killed.id in name and store.read(name)] == []
+
+
+class FailsOnce(MemoryRegister):
+    """Fails the next write of the key `failing`. With `is_applied`, only the response is lost."""
+
+    def __init__(self, *, is_applied=False):
+        super().__init__()
+        self.failing = None
+        self.is_applied = is_applied
+
+    def swap(self, name, data, expected):
+        if name != self.failing:
+            return super().swap(name, data, expected)
+        self.failing = None
+        if self.is_applied:
+            super().swap(name, data, expected)
+        raise StoreUnavailable("the store refuses writes")
+
+
+@pytest.mark.parametrize("is_applied", [False, True], ids=["refused", "response lost"])
+@pytest.mark.parametrize("key", ["sheet", "roster"])
+def test_change_whose_write_failed_is_written_again(join, key, is_applied):
+    store = FailsOnce(is_applied=is_applied)
+    provider = join(store, {"old": {}}, 3.0)
+    client = join(store, period=3.0)
+    until(lambda: client.received == {"old": {}})
+    (provider_id,) = listed(store)
+    store.failing = sheet_key(provider_id) if key == "sheet" else ROSTER
+    provider.publish(new="a")
+    until(lambda: client.received == {"new": {"text": "a"}})
+    assert store.failing is None
+
+
+def test_process_killed_before_listing_its_new_sheet_stays_dead(monkeypatch):
+    now = 0.0
+    monkeypatch.setattr("discovery.board.reader.uptime", lambda: now)
+    store = FailsOnce()
+    killed = BoardWriter(60.0)
+    reader = BoardReader(BoardWriter(60.0))
+    killed.write(store, {"thing a": {}}, None, reader.roster, due=True)
+    roster = read_roster(store.read(ROSTER).data)
+    store.failing = ROSTER
+    with pytest.raises(StoreUnavailable):
+        killed.write(store, {"thing b": {}}, store.version(sheet_key(killed.id)), roster, due=True)
+    reader.read(store, everything=True)
+    assert reader.notices() == [{"thing b": {}}]
+
+    now += 2 * reader.lifetime(60.0)
+    enroll(store, {IDS[0]: 1})  # any change of the roster makes the reader fetch that sheet again
+    reader.read(store, everything=True)
+    watched = reader.watched()
+    dead = reader.find_dead(watched, store.versions([*map(pulse_key, watched)]), last_failure=0.0)
+    assert killed.id in dead
+    reader.read(store, everything=True)
+    assert reader.notices() == []
+
+
+@pytest.mark.parametrize("is_withdrawn", [False, True], ids=["kept", "withdrawn"])
+def test_due_suspect_is_delivered_as_it_is_now(join, is_withdrawn):
+    store = MemoryRegister()
+    provider = join(store, {"a": {}}, 60.0)
+    client = join(store, period=60.0)
+    until(lambda: client.received == {"a": {}})
+
+    def fall_due():
+        """Run in the client's poll, so that the suspect falls due in the delivery of the provider's change."""
+        if client.board._reader.notices() != [{"thing a": {}}]:
+            client.pause = list
+            client.board._suspects["thing", client.voice.heard, "a"] = -math.inf
+
+    client.pause = fall_due
+    provider.notices = {"b": {}} if is_withdrawn else {"a": {}, "b": {}}
+    provider.board.change()
+    until(lambda: client.received == provider.notices)
+    assert [is_present for name, is_present in client.events if name == "a"] == [True, not is_withdrawn]
 
 
 def test_missing_delete_permission_is_reported(join, caplog):
