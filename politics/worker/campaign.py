@@ -86,6 +86,7 @@ class TokenLifeCycle(LeaseLifeCycle):
         rng: returns a random number in [0, 1), for retry jitter.
         history: writes the run history.
         limit: the job's time limit in seconds, or None.
+        deadline_ms: how late a tick may start, or None.
         settings: the schedule and the store, for the first line of the log.
     """
 
@@ -107,6 +108,7 @@ class TokenLifeCycle(LeaseLifeCycle):
         rng: Callable[[], float],
         history: HistoryWriter,
         limit: float | None = None,
+        deadline_ms: int | None = None,
         settings: str = "",
     ) -> None:
         super().__init__(worker.group, to_seconds(worker.grace, "grace"), clock, rng)
@@ -126,6 +128,7 @@ class TokenLifeCycle(LeaseLifeCycle):
         self._pause_log = PauseLog(worker.group)
         self._eligible_errors = LogThrottle(log, clock)
         self._iteration_length = to_seconds(worker.iteration_length, "iteration_length")
+        self._deadline_ms = deadline_ms
         self._health = Health()
         """Updated after each `on_elected` and each run. It decides when this worker yields, and for how long."""
         self._head_start = 0.0
@@ -307,9 +310,15 @@ class TokenLifeCycle(LeaseLifeCycle):
 
     def _makes_way(self, view: View) -> bool:
         """Return whether to leave a free lease to a preferred worker, or to one on which the job does not fail."""
+        if view.record is None:
+            # `free_at` restarts at every poll of an empty cell, so a delay would never end. It applies to the vacant
+            # record that we write next.
+            return False
         policy = self._worker.policy
         longest = self._iteration_length / 2
         delay = self._preference.delay(view.record, self._head_start, poll=policy.poll, longest=longest)
+        if self._deadline_ms is not None:  # a tick that becomes due meanwhile must still start in time
+            delay = min(delay, self._deadline_ms / 1000 / 2)
         return bool(delay) and self._clock.now() < view.free_at(policy) + delay
 
     def _stays_leader(self, lease: LeaseTerm) -> bool:

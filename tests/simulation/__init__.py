@@ -28,6 +28,7 @@ specialised worlds, and each one's module describes what it adds.
 - No slot starts twice without `takeover`, unless the record of it was lost.
 - A lost record alone never ends a leader's term.
 - There is a leader within 7 s of the last fault.
+- In one world the job fails on every host for a while. It succeeds within 12 s of its repair and the last fault.
 
 **Not simulated:**
 

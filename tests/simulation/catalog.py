@@ -13,6 +13,7 @@ from tests.simulation import (
     crash_marks,
     crashes,
     failing_hosts,
+    failing_jobs,
     first_ticks,
     flushes,
     isolated_runs,
@@ -50,7 +51,7 @@ CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharin
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT + cancels.CAUGHT
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
-CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT
+CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -85,6 +86,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *flushes.SIMULATIONS,
     *isolated_runs.SIMULATIONS,
     *first_ticks.SIMULATIONS,
+    *failing_jobs.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(

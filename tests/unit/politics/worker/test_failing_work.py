@@ -1,11 +1,13 @@
 """A job that keeps failing yields to other workers and backs off."""
 
 import asyncio
+import itertools
 import signal
 import sqlite3
 import threading
 import time
 from collections.abc import Callable
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
@@ -16,7 +18,7 @@ from politics import Scheduler, StaticQueueWorker, Term, TokenWorker
 from politics.leading.async_lead import AsyncTerm, work_while_leading
 from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.life_cycle import stop_life_cycles
-from politics.testing import TwoWorkers, WorkerClock
+from politics.testing import Rehearsal, TwoWorkers, WorkerClock
 from politics.worker.yielding import failure_backoff, should_yield
 from tests.support.waiting import until
 
@@ -123,6 +125,49 @@ def test_failing_scheduled_job_moves_to_another_process(two_workers: TwoWorkers,
     pair[1].stop()
     fake_clock.advance(10 * INTERVAL)
     assert runs[-10:] == [pair[0]] * 10
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_failing_workers_run_again_after_the_store_restarts_empty(hosts: int) -> None:
+    """Each is giving the others a head start when the record disappears."""
+    database_is_up = False
+    successes: list[int] = []
+
+    def send_mail(term: Term) -> None:
+        if not database_is_up:
+            raise ConnectionError("the database is down")
+        successes.append(term.iteration)
+
+    with Rehearsal() as test:
+        for _ in range(hosts):
+            TokenWorker(group="mailer", iteration_length=5, lease_ttl=2).start(send_mail)
+        test.clock.advance(60)
+        test.store.cut()  # so that the leader cannot write its record back
+        test.clock.advance(3)
+        test.store.restart()
+        test.store.heal()
+        database_is_up = True
+        test.clock.advance(20)
+    assert len(successes) >= 3
+
+
+def test_head_start_of_a_scheduled_worker_ends_before_the_deadline() -> None:
+    """The next tick is due a second after each failure, so it falls into the head start."""
+    started: list[datetime] = []
+
+    with Rehearsal() as test:
+
+        def time_out(term: Term) -> None:
+            assert term.tick
+            started.append(term.tick)
+            term.lost.wait(9)
+            raise TimeoutError("the database is down")
+
+        for _ in range(2):
+            TokenWorker(group="prices", schedule="*/10 * * * * *", deadline=1).start(time_out)
+        test.clock.advance(200)
+    assert len(started) > 15
+    assert {later - earlier for earlier, later in itertools.pairwise(started)} == {timedelta(seconds=10)}
 
 
 def test_failure_backoff_grows() -> None:
