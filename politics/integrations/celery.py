@@ -349,14 +349,7 @@ class LeaderScheduler(Scheduler):
             LeadershipLost: the term has ended, and nothing was sent.
             OperationalError: the broker is unreachable or rejected the task. The tick remains unsent.
         """
-        connection = self._inner.connection
-        connection.ensure_connection(max_retries=1, interval_start=0)
-        producer = self._inner.producer
-        driver = connection.transport.driver_name
-        ping_with_reconnect = connection.ensure(
-            producer, lambda: _ping_broker(driver, producer.channel), max_retries=1, interval_start=0
-        )
-        ping_with_reconnect()
+        producer = _connect(self._inner)
         with _deferring_signals():
             term.check()
             position = self._agenda.position
@@ -402,8 +395,9 @@ class LeaderScheduler(Scheduler):
     def _raise_if_transient(self, name: str, exc: BaseException | None) -> None:
         """Raise `OperationalError` if the broker is unreachable, or has rejected this entry for less than one TTL."""
         connection = self._inner.connection
-        if not isinstance(exc, (OperationalError, *connection.connection_errors, *connection.channel_errors)):
+        if not isinstance(exc, _broker_errors(connection)):
             return
+        _disconnect(self._inner)
         with connection.clone() as another:
             another.ensure_connection(max_retries=1, interval_start=0)  # raises if the broker is unreachable
         now = self._clock.now()
@@ -429,6 +423,40 @@ def _connection_with_timeouts(app: Any, seconds: float) -> Any:
     names = {"redis": ("socket_timeout",), "py-amqp": ("read_timeout", "write_timeout")}
     options = dict.fromkeys(names.get(connection.transport.driver_name, ()), seconds)
     return app.connection_for_write(transport_options=options | app.conf.broker_transport_options)
+
+
+def _broker_errors(connection: Any) -> tuple[type[Exception], ...]:
+    return OperationalError, *connection.connection_errors, *connection.channel_errors
+
+
+def _connect(scheduler: Any) -> Any:
+    """Return the scheduler's producer, once the broker has responded on its connection.
+
+    Raises:
+        OperationalError: the broker is unreachable, or does not let us in.
+    """
+    connection = scheduler.connection
+    try:
+        connection.ensure_connection(max_retries=1, interval_start=0)
+        producer = scheduler.producer
+        driver = connection.transport.driver_name
+        ping_with_reconnect = connection.ensure(
+            producer, lambda: _ping_broker(driver, producer.channel), max_retries=1, interval_start=0
+        )
+        ping_with_reconnect()
+    except _broker_errors(connection) as exc:
+        _disconnect(scheduler)
+        raise OperationalError(str(exc)) from exc
+    return producer
+
+
+def _disconnect(scheduler: Any) -> None:
+    """Drop the connection and the cached producer after an error.
+
+    The producer would keep its closed channel for good. The connection may lead to a server that has become a replica.
+    """
+    scheduler.connection.collect()
+    vars(scheduler).pop("producer", None)
 
 
 def _ping_broker(driver: str, channel: Any) -> None:
