@@ -27,6 +27,7 @@ RELEASED = (
     "246489a7",
     "c2243671",
     "74a5717f",
+    "e07a392d",
 )
 """The released commits, oldest first."""
 

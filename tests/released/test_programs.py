@@ -42,6 +42,7 @@ RUN = {
     ],
     "c2243671": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "74a5717f": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "e07a392d": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -107,6 +108,7 @@ TEST_PATCHES = {
     "246489a7": {},
     "c2243671": {},
     "74a5717f": {},
+    "e07a392d": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
