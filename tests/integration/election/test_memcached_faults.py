@@ -87,7 +87,8 @@ def test_iteration_lost_with_its_leader_is_a_takeover(
 
 def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_stage: MakeStage) -> None:
     own_memcached.backdate_first_use()
-    stage = make_stage(own_memcached.url, lease_ttl=STEADY_TTL)
+    # With the default timeout, a stall can start a worker's outage early, and an outage is logged only as it starts.
+    stage = make_stage(f"{own_memcached.url}?timeout=5", lease_ttl=STEADY_TTL)
     workers = {process.name for process in stage.start(3)}
     leader, election = stage.elected()
     stage.wait("effect", who=leader.name)
@@ -104,7 +105,7 @@ def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_
     stage.log(leader.name, "not renewed within 4.95 s")
     until(lambda: now() > gone + STEADY_TTL + 1, "many polls of the stopped store")
     for name in workers:
-        stage.log(name, "waiting for the store")
+        stage.log(name, "waiting for the store", after=gone)
     # A busy host adds lines about stalls, which name neither the group nor the store.
     subjects = (stage.options["group"], f":{own_memcached.port}")
     lines = [e["text"] for e in stage.events("log") if e["t"] > gone]
@@ -118,7 +119,7 @@ def test_workers_recover_from_a_memcached_outage(own_memcached: Memcached, make_
     successor, succession = stage.elected(after=back)
     assert succession["fence"] > election["fence"]
     for name in workers:
-        stage.log(name, "reachable again")
+        stage.log(name, "reachable again", after=gone)
     # The standbys have recovered too.
     killed = successor.send(signal.SIGKILL)
     stage.elected(after=killed)
