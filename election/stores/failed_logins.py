@@ -6,7 +6,8 @@ There are two limits, and each applies to one user of one server:
 - `final_refusals` is for one-shot commands, with or without a provider. They stop logging in after the first refusal.
 
 A server's host name may have several addresses, which the PostgreSQL store tries in turn. They lead to one account, so
-a rejected password holds back all of them. Any other refusal, as by `pg_hba.conf`, holds back only its own address.
+under either limit a rejected password holds back all of them. Any other refusal, as by `pg_hba.conf`, holds back only
+its own address. Neither limit applies to a worker or lock with a fixed password, which tries every address.
 
 Nothing in this module is public.
 """

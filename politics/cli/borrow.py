@@ -36,7 +36,7 @@ def borrow(
             help="How long to wait for the loan. 0 tries once.",
             metavar=DURATION,
             parser=duration(),
-            show_default="forever",
+            show_default="forever, but 1s if the service is not found",
         ),
     ] = None,
     holder: Annotated[

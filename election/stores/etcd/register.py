@@ -238,6 +238,8 @@ class _WatchStream(HintStream):
     """Streams the names of changed cells from a watch on `prefix`.
 
     Names that start with a tab are excluded, because `discovery.board` writes those cells constantly.
+
+    One watch for each cell would not work: etcd's HTTP gateway silently drops those beyond about 100 in a request.
     """
 
     def __init__(self, connection: EtcdConnection, prefix: str) -> None:

@@ -82,7 +82,7 @@ function render() {
   const hints = [...(parts["store hints"] ?? []), ...(parts["network hints"] ?? [])];
   fill(query("#hints"), hints, (text) => make("li", "", text));
   write(query("#times"), `Monitoring since ${time(parts["page since"])}. Times are in ${zone()}.`);
-  write(query("#acts"), parts["page acts"] ? "" : "Read-only. Start the dashboard with --token to enable actions.");
+  write(query("#acts"), parts["page acts"] ? "" : "Read-only. Set POLITICS_TOKEN to enable actions.");
 }
 
 const zone = () => Intl.DateTimeFormat().resolvedOptions().timeZone;
