@@ -18,8 +18,10 @@ from urllib.parse import SplitResult, urljoin, urlsplit
 from discovery.errors import BadTime, BadURL
 from discovery.registry.offer import MAX_REASON_BYTES
 from discovery.registry.settings import reject_unexpanded
+from discovery.remote.django import close_broken_connections, return_pooled_connections
 from election.clock import uptime
 from election.durations import Duration, to_seconds
+from election.retries import LogThrottle
 from election.validation import check_number
 
 CHECK_INTERVAL_SECONDS = 2.0
@@ -103,7 +105,8 @@ class HealthMonitor:
         self._startup_failures: set[_FailureKind] = set()  # the kinds that were logged before the first pass
         self._is_hang_logged = False  # since the last check that finished in time
         self._subscriber: Callable[[str], object] = lambda reason: None
-        self._checked = threading.Event()  # set by the first result
+        self._warn = LogThrottle(log).warn
+        self._checked = threading.Event()  # set by the first result, or when the first check is skipped
         self._stopped = threading.Event()
         self._lock = threading.Lock()
 
@@ -140,7 +143,8 @@ class HealthMonitor:
     def _run(self, after_pass: Callable[[str], object]) -> None:
         while not self._stopped.is_set():
             refused = isinstance(self._check(), ConnectionRefusedError)  # `_check` also records the result
-            if self._address and not self._failures and not self._stopped.is_set():
+            is_passing = self._has_passed and not self._failures  # a skipped check is neither a pass nor a failure
+            if self._address and is_passing and not self._stopped.is_set():
                 try:
                     after_pass(self._address)
                 except Exception as exc:  # noqa: BLE001 - the checks must go on
@@ -148,11 +152,13 @@ class HealthMonitor:
             is_starting = refused and self._address and not self._has_passed
             pause = min(self._interval, STARTUP_POLL_SECONDS) if is_starting else self._interval
             self._stopped.wait(pause)
+        return_pooled_connections()
 
     def _check(self) -> BaseException | None:
         """Run the check, record its result, and return the exception that it raised, if any.
 
-        A function cannot be interrupted, so while it hangs, a timer records one failure per timeout.
+        A function cannot be interrupted, so while it hangs, a timer records one failure per timeout. If the
+        timer cannot start, a hang would go unnoticed, so this check is skipped and the last result stands.
         """
         timed_out = f"the check took longer than {self._timeout:g} s"
         started = uptime()
@@ -170,7 +176,12 @@ class HealthMonitor:
                     self._log_hang()
 
         timer = threading.Thread(target=record_timeouts, name="health check timer", daemon=True)
-        timer.start()
+        try:
+            timer.start()
+        except RuntimeError as exc:  # out of threads
+            self._warn("no thread", "%s: skipped its health check, retrying at each interval: %s", self._service, exc)
+            self._checked.set()  # `register` must not wait until the shortage ends
+            return None
         try:
             reason = self._probe()
         except BaseException as exc:  # noqa: BLE001 - even `sys.exit()` in a check must not end the checks
@@ -335,7 +346,10 @@ def _is_listening_with_backlog(row: list[str]) -> bool:
 
 
 def _call(check: Callable[[], object]) -> str:
-    result = check()
+    try:
+        result = check()
+    finally:
+        close_broken_connections()  # this queries the database too, so it counts toward the check's timeout
     if inspect.iscoroutine(result):  # it is truthy, so it would always pass
         result.close()
         return "the check returned a coroutine, but must be synchronous"

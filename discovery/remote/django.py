@@ -1,4 +1,4 @@
-"""Lets a served object recover from a restart of its Django database, and returns its pooled connections.
+"""Lets served objects and check functions recover from a restart of Django's database, and returns pooled connections.
 
 Django replaces a broken connection only between requests, and a remote call is not a request. Unlike Django, we never
 close a healthy connection between calls: a service may keep a temporary table or an advisory lock.

@@ -15,6 +15,7 @@ from discovery.registry.health import STARTUP_POLL_SECONDS
 from discovery.remote import TLS
 from election.stores.memory import MemoryRegister
 from tests.support.certificates import make_certificates
+from tests.support.processes import python
 from tests.support.waiting import DEADLINE, until
 
 LOOPBACK, URL = "127.0.0.1", "http://192.0.2.1"
@@ -249,3 +250,33 @@ def test_invalid_option_registers_nothing(registry, options, error):
     with pytest.raises(error):
         registry.register("Api", url=URL, **options)
     assert registry.providers() == []
+
+
+DJANGO_CHECK = """
+import sys, threading, django
+from django.conf import settings
+from django.db import connection
+from discovery import Registry
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
+django.setup()
+checks = 0
+
+def check():
+    global checks
+    checks += 1
+    if checks == 2:  # break the connection, which Django's SQLite backend otherwise takes for granted
+        connection.connection.close()
+        connection.is_usable = lambda: False
+    connection.cursor().execute("SELECT 1")
+    print("passed check", checks)
+
+with Registry("shop", store="memory://", interfaces=["127.0.0.1"]) as registry:
+    registry.register("Api", url="http://192.0.2.1", check=check, check_interval=0.01)
+    threading.Event().wait()
+"""
+
+
+def test_check_function_gets_a_new_django_connection_after_an_error(tmp_path):
+    with python(DJANGO_CHECK, str(tmp_path / "shop.db")) as provider:
+        provider.line("passed check 3")
+        assert "passed check 2" not in provider.lines

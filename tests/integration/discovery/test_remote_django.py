@@ -11,7 +11,7 @@ from discovery.errors import RemoteError
 from discovery.remote import Client
 from tests.support.processes import ROOT, python, run
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.waiting import DEADLINE
+from tests.support.waiting import DEADLINE, until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.xdist_group("served django")]  # starts the server
 
@@ -20,7 +20,7 @@ import asyncio, sys, threading, django
 from asgiref.sync import SyncToAsync, async_to_sync, sync_to_async
 from django.conf import settings
 from django.db import Error, connection, connections, transaction
-from discovery import Server
+from discovery import Registry, Server
 unpooled = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": sys.argv[1], "USER": "postgres",
     "NAME": "postgres"}
 pooled = unpooled | {"OPTIONS": {"pool": {"min_size": 1}}}
@@ -72,6 +72,19 @@ class Database:
 
     def executor_threads(self):
         return [thread.name for thread in threading.enumerate() if "Executor" in thread.name]
+
+    def start_checking(self, alias):
+        self.registry = Registry("shop", store="memory://", interfaces=["127.0.0.1"])
+        self.checked_backend = None
+        def check():
+            self.checked_backend = self.plain("SELECT pg_backend_pid()", alias)
+        self.registry.register("Api", url="http://192.0.2.1", check=check, check_interval=0.05, check_timeout=60)
+
+    def healthy_backend(self):
+        return self.checked_backend if self.registry.services() else None
+
+    def stop_checking(self):
+        self.registry.close()
 
     def keep_connection(self):
         self.kept = connections["default"]
@@ -224,6 +237,22 @@ def test_unpooled_connection_is_not_closed_when_its_client_leaves(url):
         database.keep_connection()
     with connected(url) as database:
         assert database.is_kept_connection_open()
+
+
+@pytest.mark.parametrize("alias", ["default", "pooled"])
+def test_check_function_recovers_from_a_restart(server, database, alias):
+    database.start_checking(alias)
+    before = until(database.healthy_backend)
+    server.stop()
+    server.start()
+    until(lambda: database.healthy_backend() not in (None, before))
+
+
+def test_check_function_returns_its_pooled_connection(database):
+    database.start_checking("pooled")
+    backend = until(database.healthy_backend)
+    database.stop_checking()
+    assert database.plain("SELECT pg_backend_pid()", "pooled") == backend
 
 
 def test_provider_does_not_import_django():
