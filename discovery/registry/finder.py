@@ -16,6 +16,7 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from discovery.addresses import is_loopback, is_this_host, local_interfaces, loopback_id, with_specific_route
@@ -180,6 +181,21 @@ class Finder:
             if next_address is None or next_address in tried:
                 raise error
             proxy._address = next_address
+            proxy._last_failover.address = next_address
+
+    def address_for_copy(self, proxy: ServiceProxy) -> Address:
+        """Return where a new copy of `proxy` starts: at the proxy's provider, or else where the last failover went.
+
+        `within` makes a copy for each call. If they all started at an unlisted provider, each would wait for it.
+        """
+        own = proxy._address
+        failover = proxy._last_failover.address
+        if failover is None or self.view.knows_server((own.host, own.port)):
+            return own
+        is_available = any(
+            remote_address(offer.service.url) == failover for offer in self.view.available(proxy._wanted)
+        )
+        return failover if is_available else own
 
     def lost(self, address: Address) -> None:
         """Evict all offers of an unreachable server until they are announced again."""
@@ -313,6 +329,13 @@ class Finder:
         return lender is None or self._responds(lender, (ConnectionLost, NoSuchObject))
 
 
+@dataclass
+class _LastFailover:
+    """Where a proxy or one of its copies last failed over to. They share this object."""
+
+    address: Address | None = None
+
+
 class ServiceProxy(Proxy):
     """A proxy for a registered service, with failover.
 
@@ -320,12 +343,20 @@ class ServiceProxy(Proxy):
     have run, the proxy raises `ConnectionLost` with `maybe_executed` set.
     """
 
-    __slots__ = ("_finder", "_wanted")
+    __slots__ = ("_finder", "_last_failover", "_wanted")
 
     def __init__(self, finder: Finder, wanted: Wanted, address: Address) -> None:
         super().__init__(finder.client, address)
         self._finder = finder
         self._wanted = wanted
+        self._last_failover = _LastFailover()
+
+    def __copy__(self) -> ServiceProxy:
+        # A copy has its own address, so its failover never moves this proxy, which may have state at its provider.
+        copy = ServiceProxy(self._finder, self._wanted, self._finder.address_for_copy(self))
+        copy._within = self._within
+        copy._last_failover = self._last_failover
+        return copy
 
     def _call(self, method: str, args: Any, kwargs: Any) -> Any:
         return self._finder.call(self, method, args, kwargs)

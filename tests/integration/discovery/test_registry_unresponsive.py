@@ -1,17 +1,22 @@
 """Paused providers: pending calls are aborted or time out instead of hanging."""
 
+import asyncio
 import json
 import secrets
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
 from discovery import Registry, RingServer
 from discovery.errors import BadTime, CallTimeout, ConnectionLost
-from discovery.remote import within
+from discovery.registry import Service
+from discovery.registry.offer import Offer
+from discovery.remote import Address, AsyncProxy, Server, address_of, within
+from election.stores.memory import MemoryRegister
 from tests.support.processes import Process, python, suspend
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, SOON, until
@@ -162,6 +167,69 @@ def test_paused_provider_is_evicted_after_a_timeout(transport_options: dict[str,
         with pytest.raises(ConnectionLost):
             user.hello()
         until(lambda: is_evicted(with_timeout, url))
+
+
+class Shops:
+    """Providers of one service, in a client's view. Unlisting one does not stop it, so a test sees who is dialed."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self.client = stack.enter_context(Registry(interfaces=LOOPBACK, store=MemoryRegister()))
+        self.servers = {name: stack.enter_context(Server("127.0.0.1")) for name in "abc"}
+        self.urls = {name: server.serve(name.lower, "shop") for name, server in self.servers.items()}
+
+    def list(self, name: str, unhealthy: str = "") -> None:
+        url = self.urls[name]
+        self.client._finder.view.put(Offer(name, Service("shop", "Shop", url, ""), url, unhealthy=unhealthy))
+
+    def unlist(self, name: str) -> None:
+        self.client._finder.view.drop(name)
+
+    def fail_over_a_copy(self) -> Any:
+        """Return a proxy for "a", which is unlisted but works again, after a copy of it has failed over to "b"."""
+        self.list("a")
+        proxy = self.client.find("Shop")
+        self.list("b")
+        self.servers["a"].unserve_address(address_of(proxy))
+        assert within(proxy, DEADLINE)() == "b"
+        self.servers["a"].serve("a".lower, "shop")
+        return proxy
+
+
+@pytest.fixture
+def shops() -> Iterator[Shops]:
+    with ExitStack() as stack:
+        yield Shops(stack)
+
+
+def test_new_copy_starts_at_the_last_failover_while_its_provider_is_unlisted(shops: Shops) -> None:
+    proxy = shops.fail_over_a_copy()
+    shops.list("c")
+    assert [within(proxy, DEADLINE)() for _ in range(3)] == ["b", "b", "b"]
+    assert asyncio.run(within(AsyncProxy(proxy), DEADLINE)()) == "b"
+    shops.servers["b"].close()
+    assert within(proxy, DEADLINE)() == "c"
+    shops.list("b")
+    assert address_of(within(proxy, DEADLINE)) == Address.parse(shops.urls["c"])
+    shops.list("a")
+    assert within(proxy, DEADLINE)() == "a"
+
+
+def test_failover_of_a_copy_moves_neither_the_proxy_nor_an_earlier_copy(shops: Shops) -> None:
+    proxy = shops.fail_over_a_copy()
+    shops.list("a")
+    earlier = within(proxy, DEADLINE)
+    shops.unlist("a")
+    assert within(proxy, DEADLINE)() == "b"
+    assert proxy() == "a"
+    assert earlier() == "a"
+
+
+def test_new_copy_does_not_start_at_a_provider_that_lookups_skip(shops: Shops) -> None:
+    proxy = shops.fail_over_a_copy()
+    shops.list("b", unhealthy="HTTP 503")
+    assert within(proxy, DEADLINE)() == "a"
+    shops.unlist("b")
+    assert within(proxy, DEADLINE)() == "a"
 
 
 @pytest.mark.parametrize("seconds", [0, -1, float("nan")])
