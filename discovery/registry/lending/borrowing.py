@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
 import itertools
 import logging
 import secrets
 import threading
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -87,8 +87,11 @@ class Borrowing:
     def describe(self, offers: Sequence[Offer]) -> list[Provider]:
         """Return the offers as providers, with the loan details of each owner that responds in time."""
         owners = {offer.owner for offer in offers if offer.on_loan}
-        with ThreadPoolExecutor(MAX_STATUS_THREADS, "loan status") as threads:
-            statuses = dict(zip(owners, threads.map(self._status, owners), strict=True))
+        try:
+            with concurrent.futures.ThreadPoolExecutor(MAX_STATUS_THREADS, "loan status") as threads:
+                statuses = dict(zip(owners, threads.map(self._status, owners), strict=True))
+        except RuntimeError:  # out of threads, or the main thread has returned: then a pool cannot even be imported
+            statuses = {owner: self._status(owner) for owner in owners}
         self._status_client.close()
         return [_with_status(offer.provider, statuses.get(offer.owner, {}).get(offer.name)) for offer in offers]
 

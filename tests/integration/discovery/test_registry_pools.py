@@ -96,6 +96,34 @@ def any_lab(request, lab, tmp_path):
     return lab
 
 
+LATE_BORROWER = """
+import sys, threading
+if sys.argv[2] == "early":
+    from discovery import Registry
+
+def borrow():
+    threading.main_thread().join()
+    from discovery import Registry
+    with Registry() as registry:
+        while not registry.providers(sys.argv[1]):
+            threading.Event().wait(0.05)
+        try:
+            registry.borrow(sys.argv[1]).__enter__()
+        except Exception as error:
+            print("raised", repr(error))
+
+threading.Thread(target=borrow).start()
+"""
+
+
+@pytest.mark.parametrize("imported", ["early", "late"])
+def test_busy_device_is_reported_after_the_main_thread_has_returned(lab, imported):
+    owner = lab.owner("a")
+    lab.hold(owner.borrow(lab.url, ttl=600))
+    with python(LATE_BORROWER, lab.url, imported) as borrower:
+        assert "ServiceOnLoan" in borrower.line("raised")
+
+
 def test_jobs_that_start_together_each_get_a_free_device(any_lab):
     any_lab.owner("a", "b"), any_lab.owner("c", "d")
     together = threading.Barrier(4, timeout=DEADLINE)
