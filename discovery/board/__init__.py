@@ -134,7 +134,7 @@ class Board:
         self._lock = threading.Lock()
         self._ended = threading.Event()
         self._wake = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="board", daemon=True)
+        self._thread: threading.Thread  # `add` creates it: since Python 3.13, one that failed to start cannot try again
 
     def add(self, voice: BoardParticipant) -> bool:
         """Add a participant, starting the thread for the first one. Return False if the board has closed."""
@@ -143,6 +143,7 @@ class Board:
                 return False
             self._participants = (*self._participants, voice)
             if len(self._participants) == 1:
+                self._thread = threading.Thread(target=self._run, name="board", daemon=True)
                 try:
                     self._thread.start()
                 except RuntimeError:  # out of threads

@@ -76,8 +76,12 @@ class Listener:
         self._thread = threading.Thread(target=self._run, name=f"server {self.port}", daemon=True)
 
     def start(self) -> None:
-        """Start accepting connections."""
-        self._thread.start()
+        """Start accepting connections. If no thread can start, free the port and raise `RuntimeError`."""
+        try:
+            self._thread.start()
+        except RuntimeError:
+            self._close_sockets()
+            raise
 
     def close(self) -> None:
         """Stop listening, and fire the callback of every active `watching` block."""
@@ -136,6 +140,9 @@ class Listener:
         for key in watched:
             if key.fileobj not in self._own_sockets:
                 self._run_callback(key.data)
+        self._close_sockets()
+
+    def _close_sockets(self) -> None:
         for sock in self._own_sockets:
             sock.close()
         self._selector.close()

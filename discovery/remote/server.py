@@ -188,7 +188,7 @@ class Server:
 
         Raises:
             OSError: the port cannot be opened, or none of the configured interfaces exists.
-            RuntimeError: the server is closed.
+            RuntimeError: the server is closed, or its thread cannot start now.
             ValueError: `tls` has no certificate.
         """
         with self._lock:
@@ -201,9 +201,10 @@ class Server:
                 if problem:
                     raise OSError(errno.EADDRNOTAVAIL, problem)
             if self._listener is None:
-                self._listener = self._listen()
-                self.port = self._table.port = self._listener.port
-                self._listener.start()
+                listener = self._listen()
+                listener.start()  # `_on_accept` waits for the lock, so no client is served before the next two lines
+                self._listener = listener
+                self.port = self._table.port = listener.port
                 is_loopback = self._listener.host.startswith("127.")
                 if is_loopback and not is_ip_address(self.host) and self.host != "localhost":
                     text = "%s resolves to %s (see /etc/hosts), so other hosts cannot reach %r; bind to an IP address"

@@ -16,6 +16,7 @@ from discovery.rings import Registration, RingFinger
 from discovery.rings.server import OBJECT_ID
 from discovery.tuples import SimpleRenewer
 from discovery.tuples.pool import MAX_RENEWER_THREADS
+from election.stores.memory import MemoryRegister
 from tests.support.processes import free_port
 from tests.support.waiting import DEADLINE, until
 
@@ -194,3 +195,58 @@ def test_borrow_fails_cleanly_when_no_thread_can_start() -> None:
             pass
         with registry.borrow(url):
             pass
+
+
+@pytest.mark.parametrize("has_fixed_port", [False, True])
+def test_server_can_start_again_after_its_thread_could_not(has_fixed_port: bool) -> None:
+    server = Server("127.0.0.1", free_port() if has_fixed_port else 0)
+    with out_of_threads(), pytest.raises(RuntimeError) as failure:
+        server.start()
+    with server, Client(timeout=DEADLINE) as client:
+        assert client.proxy(server.serve(abs))(-7) == 7
+    assert "thread" in str(failure.value)  # its traceback has kept the first listener from being collected
+
+
+def test_server_can_be_closed_after_its_thread_could_not_start() -> None:
+    server = Server("127.0.0.1")
+    with out_of_threads(), pytest.raises(RuntimeError):
+        server.start()
+    server.close()
+    with pytest.raises(RuntimeError, match="closed"):
+        server.start()
+
+
+def test_board_can_start_again_after_its_thread_could_not() -> None:
+    registry = Registry("shop", interfaces=LOOPBACK, store=MemoryRegister())
+    with out_of_threads(), pytest.raises(RuntimeError):
+        registry.start()
+    with registry:
+        registry.register("Api", url="http://192.0.2.1")
+        assert registry.find("Api") == "http://192.0.2.1"
+
+
+def test_health_check_resumes_after_thread_exhaustion(caplog: pytest.LogCaptureFixture) -> None:
+    is_healthy = True
+    with Registry("shop", interfaces=LOOPBACK, store=MemoryRegister()) as registry:
+        registry.register("Api", url="http://192.0.2.1", check=lambda: is_healthy, check_interval=0.01)
+        with out_of_threads():
+            until(lambda: "skipped" in caplog.text)
+            assert registry.find("Api") == "http://192.0.2.1"
+            is_healthy = False
+        until(lambda: "False" in registry.providers("Api")[0].unhealthy)
+
+
+def test_register_does_not_wait_for_the_timer_of_its_first_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    start = threading.Thread.start
+
+    def start_unless_timer(thread: threading.Thread) -> None:
+        if thread.name == "health check timer":
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    with Registry("shop", interfaces=LOOPBACK, store=MemoryRegister()) as registry:
+        with monkeypatch.context() as patched:
+            patched.setattr(threading.Thread, "start", start_unless_timer)
+            registry.register("Api", url="http://192.0.2.1", check=lambda: True, check_interval=0.01)
+            assert registry.providers("Api")[0].unhealthy
+        assert registry.find("Api", timeout=DEADLINE) == "http://192.0.2.1"
