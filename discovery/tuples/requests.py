@@ -30,6 +30,7 @@ class RequestOwner(Protocol):
     def _confirm(self, request: Request) -> None: ...
     def _cancel(self, request: Request) -> bool: ...
     def _add_callback(self, request: Request, callback: Callable[[Request], object]) -> bool: ...
+    def _is_on_sweeper(self) -> bool: ...
     def _close_stream(self, stream: EventStream) -> bool: ...
 
 
@@ -139,7 +140,10 @@ class Request(Waiter, Holding):
     def _call(self, callback: Callable[[Request], object]) -> None:
         try:
             callback(self)
-        except Exception:
+        except BaseException as exc:
+            # `sys.exit()` may end the application's thread, but not the one that expires all other requests.
+            if not isinstance(exc, Exception) and not self._space._is_on_sweeper():
+                raise
             log.exception("the callback of %r raised", self)
 
     def __repr__(self) -> str:

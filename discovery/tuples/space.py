@@ -319,6 +319,9 @@ class TupleSpace:
                 request.callbacks += (callback,)
             return waiting
 
+    def _is_on_sweeper(self) -> bool:
+        return threading.current_thread() is self._sweeper
+
     def _close_stream(self, stream: EventStream) -> bool:
         with self._notifier, self._lock:
             self._settle()
@@ -398,11 +401,12 @@ class TupleSpace:
                 pause = _IDLE_TIMEOUT_SECONDS if wakes == inf else max(0.0, wakes - self.now())
                 if needs_renewer_thread:
                     pause = min(pause, _THREAD_RETRY_SECONDS)
-                was_woken = False
                 if not self._state.closed:
-                    was_woken = self._wake.wait(pause)
+                    self._wake.wait(min(pause, threading.TIMEOUT_MAX))
 
-                # 3. Exit if the space is closed, or if that was an idle sleep that nothing interrupted.
+                # 3. Exit if the space is closed, or if that was an idle sleep that nothing interrupted. The result of
+                #    `wait` does not tell: it misses a wake-up that comes after its timeout, but before it has the lock.
+                was_woken = self._sweeper_wakes == _ALREADY_AWAKE
                 has_work = wakes != inf or was_woken or needs_renewer_thread
                 if self._state.closed or not has_work:
                     self._sweeper = None

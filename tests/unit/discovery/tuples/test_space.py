@@ -8,6 +8,8 @@ import tracemalloc
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import timedelta
+from math import inf
 from types import FrameType
 from typing import Any
 
@@ -17,6 +19,7 @@ from discovery import TupleSpace
 from discovery.errors import BadTemplate, BadTime, BadTuple, RequestCanceled, RequestExpired
 from discovery.tuples import Request, SimpleRenewer, TupleEvent
 from tests.support.clock import ManualClock
+from tests.support.waiting import until
 
 TIMEOUT_SECONDS = 10.0  # real-time limit for waiting on another thread
 
@@ -170,6 +173,51 @@ def test_write_wakes_a_blocked_take(threaded_space: TupleSpace) -> None:
     threaded_space.write(("job", 1))
     assert taken.get(timeout=TIMEOUT_SECONDS) == ("job", 1)
     thread.join()
+
+
+@pytest.mark.parametrize("lifetime", [sys.maxsize, 1e300, timedelta.max, SimpleRenewer(sys.maxsize)], ids=str)
+def test_very_long_lifetime_does_not_stop_timeouts(threaded_space: TupleSpace, lifetime: Any) -> None:
+    threaded_space.write(("setting",), expires=lifetime)
+    until(lambda: threaded_space._sweeper_wakes > 0, "the background thread to schedule that expiry")
+    request = threaded_space.taking(("job",), timeout=0.01)
+    assert request.wait(TIMEOUT_SECONDS)
+    assert isinstance(request.error, RequestExpired)
+
+
+def test_request_that_arrives_as_the_idle_sleep_ends_times_out(threaded_space: TupleSpace) -> None:
+    late_requests = queue.Queue[Request]()
+    wait = threaded_space._wake.wait
+
+    def time_out_just_before_a_request(seconds: float) -> bool:
+        """Act as `Condition.wait` does if another thread gets the lock between its timeout and its return."""
+        if threaded_space._sweeper_wakes != inf:
+            return wait(seconds)
+        threaded_space._wake.wait = wait  # type: ignore[method-assign]
+        threaded_space._lock.release()
+        late_requests.put(threaded_space.taking(("job",), timeout=0.01))
+        threaded_space._lock.acquire()
+        return False
+
+    threaded_space._wake.wait = time_out_just_before_a_request  # type: ignore[method-assign, assignment]
+    threaded_space.taking(("starts the thread",), timeout=0.01)
+    request = late_requests.get(timeout=TIMEOUT_SECONDS)
+    assert request.wait(TIMEOUT_SECONDS)
+    assert isinstance(request.error, RequestExpired)
+
+
+def test_callback_that_exits_does_not_stop_timeouts(clock: ManualClock) -> None:
+    with TupleSpace(clock) as space:
+        space.taking(("job",), timeout=0.01).add_done_callback(lambda _: sys.exit())
+        request = space.taking(("job",), timeout=0.02)
+        clock.advance(1)
+        assert request.wait(TIMEOUT_SECONDS)
+        assert isinstance(request.error, RequestExpired)
+
+
+def test_callback_can_exit_the_thread_of_the_application(space: TupleSpace) -> None:
+    space.reading(("stop",)).add_done_callback(lambda _: sys.exit())
+    with pytest.raises(SystemExit):
+        space.write(("stop",))
 
 
 def test_blocked_take_times_out(threaded_space: TupleSpace) -> None:
