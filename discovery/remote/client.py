@@ -267,7 +267,9 @@ class Call:
         of any exchange can still be lost.
 
         Raises:
-            ConnectionLost: the server did not reply. The exception's `value` is the result.
+            ConnectionLost: the server did not reply, or `cancel` came after the confirmation was sent. The exception's
+                `value` is the result.
+            RequestCanceled: `cancel` came first, so the server releases the result.
         """
         self._sent = False  # a held result takes effect only with its confirmation
         try:
@@ -296,10 +298,7 @@ class Call:
             self.held = False
         self._client._pool.release(self._address, self._connection)
         if kind is Kind.ERROR:
-            error = _as_exception(result)
-            if isinstance(error, ConnectionLost):
-                error.maybe_executed = True  # raised by the remote method, about one of its own connections
-            raise error
+            raise _as_exception(result)
         return result
 
     def _fail(self, exc: BaseException) -> NoReturn:
@@ -307,10 +306,14 @@ class Call:
         self._connection.close()
         if not isinstance(exc, OSError):
             raise exc
-        if self._cancelled:
+        has_confirmed = self.held and self._sent
+        if self._cancelled and not has_confirmed:
             raise RequestCanceled(f"The call to {self._address.place} was canceled") from None
         error_class: type[ConnectionLost]
-        if isinstance(exc, TimeoutError):  # a slow server may still be healthy, so it is not reported as lost
+        if self._cancelled:
+            error_class = ConnectionLost
+            text = f"The call to {self._address.place} was canceled after its confirmation had been sent"
+        elif isinstance(exc, TimeoutError):  # a slow server may still be healthy, so it is not reported as lost
             error_class = CallTimeout
             text = f"No response from {self._address.place} in {self._within} s"
         else:
@@ -339,7 +342,7 @@ class RemoteStream:
 
         Raises:
             TimeoutError: no batch arrived within `timeout` seconds. Call again to keep waiting.
-            ConnectionLost: the server disconnected.
+            ConnectionLost: the server disconnected. `maybe_executed` is true.
             BadMessage: the server violated the protocol.
         """
         if self._closed:
@@ -361,7 +364,7 @@ class RemoteStream:
             self._connection.close()
             if self._closed:  # another thread called `close` during the wait
                 return None
-            raise ConnectionLost(f"Connection to {self._address.place} lost: {exc}")._of(self._address) from exc
+            raise self._lost(exc)._of(self._address) from exc
         self._requested = False
         if kind is Kind.BATCH:
             return content
@@ -379,7 +382,11 @@ class RemoteStream:
         except TimeoutError:
             return
         except OSError as exc:
-            raise ConnectionLost(f"Connection to {self._address.place} lost: {exc}") from exc
+            raise self._lost(exc) from exc
+
+    def _lost(self, cause: OSError) -> ConnectionLost:
+        """Return the error for a broken stream. Its method was called, and may have got further than we have read."""
+        return ConnectionLost(f"Connection to {self._address.place} lost: {cause}", maybe_executed=True)
 
     def close(self) -> None:
         """End the stream on both sides. A waiting `next_batch` returns None.
@@ -410,6 +417,9 @@ class RemoteStream:
 
 
 def _as_exception(result: Any) -> Exception:
+    """Return the exception to raise for an error response."""
+    if isinstance(result, ConnectionLost):
+        result.maybe_executed = True  # raised by the remote method, about one of its own connections
     return result if isinstance(result, Exception) else BadMessage("Received an error response without an exception")
 
 

@@ -672,6 +672,27 @@ def test_stream_end_and_errors_reach_the_reader(client: Client, server: Server) 
         client.stream(Address.parse(server.serve(Numbers())), "nothing")
 
 
+@pytest.mark.parametrize("wait", ["next_batch", "idle"])
+def test_broken_stream_may_have_been_executed(server: Server, wait: str) -> None:
+    numbers = connect(server.serve(Hello())).count(5)
+    assert next(numbers) == 0
+    server.close()
+    with pytest.raises(ConnectionLost) as caught:
+        getattr(numbers, wait)(DEADLINE)
+    numbers.drop()
+    assert caught.value.maybe_executed
+
+
+def test_generator_that_loses_its_own_connection_may_have_been_executed(server: Server) -> None:
+    def relay() -> Iterator[int]:
+        yield 1
+        raise ConnectionLost("to a third party", maybe_executed=False)
+
+    with pytest.raises(ConnectionLost, match="third party") as caught:
+        list(connect(server.serve(relay))())
+    assert caught.value.maybe_executed
+
+
 def test_forked_child_shares_neither_port_nor_connections(server: Server, hello: Proxy) -> None:
     assert hello.echo(1) == ((1,), {})
     reading, writing = os.pipe()
