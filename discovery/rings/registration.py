@@ -38,6 +38,7 @@ _NAME = 1
 _OBJECT = 2
 
 _MIN_WAIT_SECONDS = 0.01
+_LEFTOVER_TIMEOUT_SECONDS = 2.0  # for a ring that was lost, and may never respond
 
 
 class Registration:
@@ -84,6 +85,9 @@ class Registration:
         # The ring, our tuple in it, and the stream of its deletions. `_join` sets this, and `_step` clears it.
         self._membership: tuple[RemoteSpace, RemoteEntry, RemoteEvents] | None = None
         self._registered_address: Address | None = None  # the service's address when it last joined
+        # Our tuple can outlive a broken connection, because the ring renews it over a connection of its own.
+        self._leftover: RemoteEntry | None = None  # the tuple of a membership that ended with an error
+        self._renewer = SimpleRenewer(0)  # of the latest write; once `seconds` is 0, the next renewal drops the tuple
         self._thread = threading.Thread(target=self._run, name=f"registration {name}", daemon=True)
 
     def start(self) -> "Registration":
@@ -121,6 +125,8 @@ class Registration:
         # After `close`, a member takes one more step, to leave its ring.
         while self._membership is not None or not self._stopped.is_set():
             retry_forever(self._stopped, longest=self._retry, failed=self._log_failure)(self._step)
+        self._renewer.seconds = 0
+        self._remove_leftover()
 
     def _step(self) -> None:
         """Follow a ring, after joining one if necessary. Raise if the registration is lost.
@@ -135,13 +141,16 @@ class Registration:
             self._join(self._finger.lookup_ring_any(timeout=2.0, stop=self._stopped))
             until = uptime() + self._retry
         assert self._membership is not None
+        ring, entry, events = self._membership
         is_still_member = False
         try:
-            is_still_member = self._follow(*self._membership, until)
+            is_still_member = self._follow(ring, entry, events, until)
+        except Exception:
+            self._leftover = entry
+            raise
         finally:
             if not is_still_member:  # after an error, or after `close`
                 self._registered.clear()
-                _, _, events = self._membership
                 self._membership = None
                 events.drop()
 
@@ -185,16 +194,30 @@ class Registration:
         # Subscribe before the write, to miss no event. "delete" means expired or cancelled. We do not subscribe to
         # "take", so a tuple that another process takes is not written again.
         events = ring.notify("delete", ("name", name, None, description))
+        self._renewer.seconds = 0  # also reaches a tuple that we have no entry for, since its write got no response
+        self._renewer = SimpleRenewer(self._period)
         try:
-            entry = ring.write(self.tuple, SimpleRenewer(self._period))
+            entry = ring.write(self.tuple, self._renewer)
         except BaseException:
             events.drop()
             raise
+        self._remove_leftover()  # after the write, so that the ring is never without the service
         self._membership = ring, entry, events
         log.info("%s is registered in %r", name, ring)
         self._registered.set()
         if self._stopped.is_set():  # `close` may have run before there was a stream to cancel
             events.cancel()
+
+    def _remove_leftover(self) -> None:
+        """Try once to remove the tuple of the last membership, instead of waiting a period for it to expire."""
+        leftover = self._leftover
+        if leftover is None:
+            return
+        self._leftover = None
+        try:
+            leftover._cancel(within=_LEFTOVER_TIMEOUT_SECONDS)
+        except Exception as exc:  # noqa: BLE001 - an untrusted ring can raise any error
+            log.debug("%r is left to expire: %s", leftover, exc)
 
     def _log_failure(self, error: BaseException, attempt: int) -> None:
         if attempt == 1:

@@ -174,8 +174,8 @@ class RemoteSpace:
     def __repr__(self) -> str:
         return f"<RemoteSpace {self.address.place}>"
 
-    def _call(self, method: str, *args: Any) -> Any:
-        return self._client.call(self.address, method, args)
+    def _call(self, method: str, *args: Any, within: float | None = None) -> Any:
+        return self._client.call(self.address, method, args, within=within)
 
     def _request(self, method: str, template: Fields, timeout: Duration | None) -> "RemoteRequest":
         timeout = total_seconds(timeout, "timeout", error=BadTime)
@@ -231,7 +231,9 @@ class RemoteRequest:
         """Acknowledge the tuple. For a `take`, the server now removes it.
 
         Raises:
-            ConnectionLost: the acknowledgement may not have arrived. The exception's `value` is the tuple.
+            ConnectionLost: the acknowledgement may not have arrived, or `cancel` came after it was sent. The
+                exception's `value` is the tuple.
+            RequestCanceled: `cancel` came first, so the tuple is put back.
         """
         if self._call.held:
             self._call.confirm()
@@ -283,7 +285,10 @@ class RemoteEntry:
 
     def cancel(self) -> bool:
         """Remove the tuple, as `Entry.cancel`. Return False if it is gone."""
-        return bool(self._space._call("entry", self._number, "cancel", None))
+        return self._cancel(within=None)
+
+    def _cancel(self, within: float | None) -> bool:
+        return bool(self._space._call("entry", self._number, "cancel", None, within=within))
 
     def __repr__(self) -> str:
         return f"<RemoteEntry {self._fields!r} in {self._space!r}>"
