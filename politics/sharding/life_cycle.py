@@ -44,6 +44,7 @@ from politics.sharding.balance import (
     read_owner,
     shard_lease_name,
 )
+from politics.sharding.crashes import EarlyCrashes, inherit_crashes
 from politics.worker.agenda import Assignment
 from politics.worker.campaign import Announcer
 from politics.worker.slots import may_be_lost
@@ -90,6 +91,7 @@ class ShardWatch(LeaseWatch):
         super().__init__(shard_lease_name(group, shard), register, policy, clock, on_event)
         self.shard = shard
         self.streak = FailureStreak(clock)
+        self.crashes = EarlyCrashes()
         self.takeover = False
         """Whether the previous owner may have been interrupted mid-job."""
         self.asked = False
@@ -134,7 +136,7 @@ class ShardWatch(LeaseWatch):
         """Return the metadata to take the lease with, or None to leave it.
 
         An unconfirmed takeover by this member is always completed, because the others already see it as the owner.
-        Only a new attempt updates `takeover`, `asked` and `streak`.
+        Only a new attempt updates `takeover`, `asked`, `streak` and `crashes`.
         """
         if not is_own_takeover(view, self.candidate.id):
             if not wanted:
@@ -143,11 +145,13 @@ class ShardWatch(LeaseWatch):
             self.takeover = expired or may_be_lost(view.fence > 0, view, self.candidate.policy, now)
             self.asked = False
             self.streak.inherit(view.record)
+            self.crashes = inherit_crashes(view.record, self.candidate.id, now)
 
-        def note(_now: float) -> dict[str, Any]:
+        def note(written_at: float) -> dict[str, Any]:
+            metadata = owner.note | self.crashes.note(written_at)
             if self.asked:
-                return {**owner.note, "asked": True}
-            return owner.note
+                metadata["asked"] = True
+            return metadata
 
         return self.streak.around(note)
 

@@ -69,6 +69,7 @@ PURE = {
         "politics/worker/isolated/timing.py",
         "politics/runtime/outcome.py",
         "politics/sharding/balance.py",
+        "politics/sharding/crashes.py",
         "politics/sharding/ownership.py",
         "politics/sharing/assignment_table.py",
         "politics/sharing/feeds/attempts.py",
