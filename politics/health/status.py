@@ -249,8 +249,12 @@ def _read_state(record: Record, age: float) -> LeaseState:
 
 
 def _with_slot(status: LeaseStatus, slot: slots.Slot, record: Record) -> LeaseStatus:
+    canceled = cancels(record.orders.get("cancel"), slot.number)
+    # A slot is also stored as done if it has failed, or was given up, canceled or skipped.
+    is_canceled_or_skipped = canceled or slot.skipped or status.paused
+    seems_successful = slot.done and slot.failures == Failures() and not is_canceled_or_skipped
     succeeded = status.succeeded
-    if not succeeded and slot.done and not slot.failures.count and not status.paused:
+    if seems_successful and not succeeded:
         succeeded = min(record.at_ms, slots.FAR_MS) / 1000  # older releases do not record the start of a run
     is_triggered = triggers_after(record.orders.get("trigger"), slot.number)
     return replace(
@@ -262,13 +266,14 @@ def _with_slot(status: LeaseStatus, slot: slots.Slot, record: Record) -> LeaseSt
         retry_at=slot.retry_at if slot.attempts.retry_ms else None,
         succeeded=succeeded,
         trigger=Trigger() if is_triggered else None,
-        canceled=cancels(record.orders.get("cancel"), slot.number),
+        canceled=canceled,
     )
 
 
 def _with_tick(status: LeaseStatus, tick: ticks.Tick, record: Record) -> LeaseStatus:
     succeeded = status.succeeded
-    if not succeeded and tick.work == ticks.RAN and tick.backfill is None:
+    seems_successful = tick.work == ticks.RAN and tick.backfill is None and not tick.failures.count
+    if seems_successful and not succeeded:
         succeeded = tick.at / 1000  # older releases do not record the start of a run
     trigger_id, backfill = read_tick_trigger(record.orders.get("trigger"))
     is_triggered = trigger_id not in ("", tick.trigger)

@@ -35,7 +35,7 @@ RESUMED = "resumed"
 COMMAND_CHECK_SECONDS = 1.0
 """How often an idle leader checks for a trigger."""
 
-NEW_OR_LOST = "first start on this store, or since it was reset"
+NEW_OR_LOST = "first start on this store, or since it was reset, restarted or failed over"
 """A worker cannot tell these two apart, so its log names both."""
 
 
@@ -231,7 +231,7 @@ class SlotAgenda:
         #    retries. The slot is still recorded as done, so that the group stays on its grid.
         skipped_by_pause = paused and turn.run and not triggered
         if skipped_by_pause:
-            turn = replace(turn, slot=replace(turn.slot, done=True), run=False)
+            turn = replace(turn, slot=replace(turn.slot, done=True, skipped=True), run=False)
 
         # 4. Report what the decision means for the known slot.
         reports: tuple[SkippedWork, ...] = ()

@@ -9,6 +9,7 @@ A slot starts every `iteration_length` seconds. The lease record's metadata desc
 - A leader writes `done` before it releases the lease. Otherwise the next leader would run the job again.
 - `failures` (consecutive, across leaders), `error`, `interruptions`, `dropped` and `ok_ms` (the start of the last
   successful run) are for monitoring, and never decide whether a slot runs.
+- `skipped` marks a slot that is `done` only because of a pause, so that monitoring does not take it for a success.
 - `cause` says whether the last failure ended a process. It and `ok_ms` influence who runs a slot: see `priority.py`.
 - `crashes`, `errors`, `retries` and `retry_ms` count and limit the reruns of a slot. See `attempts.py`.
 """
@@ -130,6 +131,8 @@ class Slot:
     failures: Failures = field(default=Failures(), compare=False)
     attempts: Attempts = field(default=Attempts(), compare=False)
     succeeded: int = field(default=0, compare=False)
+    skipped: bool = field(default=False, compare=False)
+    """Whether it is done without a run, because the group was paused."""
 
     @property
     def retry_at(self) -> float:
@@ -148,6 +151,8 @@ class Slot:
         left_ms = round((self.ends - now) * 1000)
         work = DONE if self.done else RUNNING
         note = {"slot": self.number, "work": work, "left_ms": left_ms}
+        if self.skipped:
+            note["skipped"] = True
         return note | self.failures.note() | self.attempts.note() | success_note(self.succeeded)
 
 
@@ -187,7 +192,8 @@ def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot |
         return None
     left_seconds = max(left_ms, -FAR_MS) / 1000
     ends = received + min(left_seconds, length)
-    return Slot(number, ends, work == DONE, read_failures(note), read_attempts(note), read_success(note))
+    skipped = note.get("skipped") is True
+    return Slot(number, ends, work == DONE, read_failures(note), read_attempts(note), read_success(note), skipped)
 
 
 def success_note(succeeded: int) -> dict[str, Any]:

@@ -81,7 +81,7 @@ def test_runs_dropped_after_a_store_restart(start, fake_clock, fake_store, recor
     fake_clock.advance(10)
     assert not runs
     assert recorded("shop/job") == Failures(dropped=1)
-    assert "since it was reset" in caplog.text or "lost its record" in caplog.text
+    assert "failed over" in caplog.text or "lost its record" in caplog.text
 
     fake_clock.advance(90)
     assert runs
