@@ -106,10 +106,10 @@ class CanceledRun:
             self.is_out_of_reach = False
             return
 
-        # 2. A silent leader has lost the lease. `_leader` and `_is_leader_silent` stay as they are, even if the new
-        # leader's record shows the same run, so that `describe_problem` names the silent process.
-        silent_leader = self._leader if self._is_leader_silent else None
-        if silent_leader and record.holder != silent_leader.holder:
+        # 2. A silent leader has lost the lease. `_leader` stays as it is, even if the new leader's record shows the
+        # same run, so that `describe_problem` names the silent process.
+        if self._has_replaced_silent_leader(record):
+            self._is_leader_silent = True
             self.is_out_of_reach = True
             return
 
@@ -121,6 +121,16 @@ class CanceledRun:
 
         # 4. No leader is running the job: it has ended, or waits for a retry or a new leader.
         self._is_leader_silent = False
+
+    def _has_replaced_silent_leader(self, record: Record) -> bool:
+        """Return whether the job's leader has stopped responding, and this record is another holder's.
+
+        Both may have happened between two polls. The record then shows a takeover that the leader's last one did not.
+        """
+        if self._leader is None or record.holder == self._leader.holder:
+            return False
+        has_new_takeover = record.takeover is not None and record.takeover != self._leader.takeover
+        return self._is_leader_silent or has_new_takeover
 
     def _is_being_run(self, record: Record) -> bool:
         """Return whether the record's holder has called the job, as opposed to waiting for its retry."""
