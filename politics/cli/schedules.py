@@ -3,10 +3,9 @@
 import heapq
 import itertools
 import json
-import math
 import os
 from collections.abc import Iterator
-from datetime import datetime
+from datetime import datetime, timedelta
 from shlex import quote
 from typing import Annotated
 
@@ -31,7 +30,9 @@ from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
 from politics.worker.agenda import format_instant
 from politics.worker.cron.policy import TickPolicy
-from politics.worker.cron.schedule import YEAR_9999_MS, Cron, to_datetime
+from politics.worker.cron.schedule import QUOTES, YEAR_9999_MS, Cron, to_datetime
+
+CRON_FIELDS = 5
 
 GroupArgument = Annotated[
     str, typer.Argument(metavar="GROUP", help="The name of a group, or of a scheduler for all its jobs.")
@@ -103,7 +104,7 @@ def parse_instant(text: str, option: str) -> int:
             raise typer.BadParameter(
                 f"{option} {text!r} has no time zone. Use {whole}Z for UTC, or an offset such as {whole}+01:00"
             )
-        instant = math.floor(moment.timestamp() * 1000)
+        instant = (moment - to_datetime(0)) // timedelta(milliseconds=1)  # a float could be rounded down
     except (ValueError, OverflowError) as exc:
         raise typer.BadParameter(f"{option} {text!r} is not an ISO 8601 time such as 2026-11-24T03:00:00Z") from exc
     if not 0 <= instant < YEAR_9999_MS:
@@ -118,8 +119,7 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
         BadPolicy: the expression or time zone is invalid.
         typer.BadParameter: the target does not exist or has no schedule.
     """
-    is_cron_expression = ":" not in target and (" " in target.strip() or target.startswith("@"))
-    if is_cron_expression:
+    if _is_cron_expression(target):
         return [TickPolicy(target, Cron(target, timezone or "UTC"))]
     if ":" not in target and not target.endswith(".py"):
         raise typer.BadParameter(_explain_bare_name(target))
@@ -142,6 +142,18 @@ def _schedules_of(target: str, timezone: str | None) -> list[TickPolicy]:
             f"{target} has no schedule: it runs every {seconds:g} s, counted from its first election"
         )
     return [rules]
+
+
+def _is_cron_expression(target: str) -> bool:
+    """Return whether a target is meant as a schedule, even an invalid one. A file's path may have spaces too."""
+    if ":" in target or os.path.isfile(target):
+        return False
+    if target.startswith(("@", *QUOTES)):
+        return True
+    fields = target.split()
+    if target.endswith(".py"):  # a missing file, unless it is a whole line of a crontab
+        return len(fields) > CRON_FIELDS
+    return len(fields) > 1
 
 
 def _explain_bare_name(target: str) -> str:

@@ -58,6 +58,7 @@ NICKNAMES = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+QUOTES = ('"', "'", "\N{LEFT DOUBLE QUOTATION MARK}", "\N{LEFT SINGLE QUOTATION MARK}")
 AT_START = "@start"
 """In a list of expressions: also run once when the group starts."""
 
@@ -108,6 +109,8 @@ class Cron:
             schedule = _before_command(self._fields)
             if schedule:  # the command is not quoted: it may contain a password
                 raise BadPolicy(f"schedule {schedule!r} is followed by a command, as in a crontab. Remove it") from exc
+            if self._fields.lstrip().startswith(QUOTES):
+                raise BadPolicy(f"schedule {expression!r} is in quotes. Remove the quotes from the value") from exc
             raise BadPolicy(f"schedule {expression!r} {_describe_error(self._fields, exc)}") from exc
         try:
             next(CronSim(self._fields, _SOME_DAY))

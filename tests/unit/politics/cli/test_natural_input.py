@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from politics import Scheduler, run_history
+from politics.cli.schedules import parse_instant
 from politics.cli.usage import Command
 from tests.support.commands import politics
 from tests.support.waiting import until
@@ -100,3 +101,23 @@ def test_next_asks_for_the_name_in_a_module(tmp_path: Path, target: str, is_modu
     assert outcome.status == 2
     assert (f"{target}:NAME" in outcome.err) is is_module
     assert ("status" in outcome.err) is is_group
+
+
+def test_next_loads_a_file_whose_path_has_a_space(tmp_path: Path) -> None:
+    (tmp_path / "My Shop").mkdir()
+    (tmp_path / "My Shop/spaced_mailer.py").write_text(MAILER)
+    assert len(json.loads(politics("next", "My Shop/spaced_mailer.py", "-n", 2, "--json", cwd=tmp_path).out)) == 2
+
+
+@pytest.mark.parametrize(
+    ("target", "keyword"), [("My Shop/missing.py", "file"), ("0 3 * * * job.py", "crontab"), ('"@daily"', "quotes")]
+)
+def test_next_tells_a_missing_file_from_an_invalid_schedule(tmp_path: Path, target: str, keyword: str) -> None:
+    outcome = politics("next", target, cwd=tmp_path)
+    assert outcome.status != 0
+    assert keyword in outcome.said
+
+
+def test_tick_keeps_its_exact_millisecond() -> None:
+    ticks = [parse_instant(f"2038-06-01T00:00:00.{ms:03}Z", "--tick") for ms in range(1000)]
+    assert [tick % 1000 for tick in ticks] == [*range(1000)]

@@ -19,6 +19,8 @@ OPTIONS: dict[str, Any] = {"group": "bills", "store": "memory://bills", "announc
         ({"schedule": "0 3 * * * * *"}, "schedule '0 3 * * * * *' has 7 fields"),
         ({"schedule": "at three"}, "schedule 'at three' has 2 fields"),
         ({"schedule": ""}, "schedule '' is empty"),
+        ({"schedule": '"0 3 * * *"'}, "Remove the quotes"),
+        ({"schedule": "'@daily'"}, "Remove the quotes"),
         ({"schedule": "@reboot"}, "schedule '@reboot' is an unknown alias"),
         ({"schedule": "0 3 31 2 *"}, "schedule '0 3 31 2 *' never fires"),
         (
