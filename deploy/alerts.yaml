@@ -45,7 +45,8 @@ groups:
           summary: >-
             {{ $labels.group }}: the workers use {{ $value }} stores (split brain).
             Run `politics doctor` to see which host uses which.
-            If they are one deployment, point them all at one server.
+            If they are one deployment, point them all at one server and one schema.
+            After a database failover, stop the old primary.
             If one is staging or a laptop, give its store URL its own prefix=NAME instead, as in ?prefix=staging,
             and add your label for the environment to both `by (...)` of this rule.
       - alert: PoliticsWorkFails

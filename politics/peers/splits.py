@@ -33,7 +33,10 @@ def describe_stores(peers: Sequence[Peer], known: Mapping[str, str] | None = Non
 def split_remedies(peers: Sequence[Peer]) -> str:
     """Return the sentences that say how to join the members of a split group, and how to separate them."""
     if have_one_url(peers):
-        join = "Their URL leads to a different store on each host. If they are one deployment, use one server."
+        join = (
+            "They have the same address, but reach different stores. If they are one deployment, use one server and "
+            "one schema. After a database failover, stop the old primary."
+        )
     else:
         join = "Restart them with the same store URL only if they are one deployment."
     return f"{join} If one is staging or a laptop, {PREFIX_ADVICE}."

@@ -43,7 +43,10 @@ def remedy(problem: Problem, row: Row) -> str:
 
 def _join_members(row: Row) -> str:
     if _has_their_url(row):
-        return "Their URL leads to a different store on this host. Point them and this check at one server."
+        return (
+            "Their address leads this check to a different store. Point them and this check at one server and one "
+            "schema. After a database failover, stop the old primary."
+        )
     return "Give them and this check the same store URL."
 
 

@@ -69,6 +69,12 @@ def test_unknown_url_is_replaced_by_the_identity_and_not_assumed_to_be_the_same(
     assert split_remedies(peers) == split_remedies([PRODUCTION, STAGING]) != split_remedies([PRODUCTION, SAME_URL])
 
 
+def test_split_at_one_address_is_not_blamed_on_the_server_alone():
+    text = split_remedies([PRODUCTION, SAME_URL])
+    assert "schema" in text
+    assert "old primary" in text
+
+
 def test_report_of_a_large_group_stays_short():
     peers = [replace(PRODUCTION, pid=number, store=f"redis:{number % 20}") for number in range(1000)]
     assert describe_stores(peers).count("web:") == MAX_NAMED * MAX_NAMED
