@@ -4,16 +4,17 @@ import signal
 import sys
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
+from functools import partial
 from shlex import quote
 from typing import Annotated
 
 import typer
 
-from election import Register, StoreUnavailable
+from election import Register, StoreUnavailable, look
 from election.cell import forget as forget_record
 from election.clock import SystemClock, wall_ms
 from election.durations import format_duration
-from election.record import Record, check_name, decode, is_usable, reject_newer_format, shorten_name
+from election.record import Record, check_name, decode, is_retired, is_usable, reject_newer_format, shorten_name
 from election.register import with_default_methods
 from election.removal import find_removable, remove
 from politics.cli.common import ServersOption, StoreOption, fail, open_store, out, print_wrapped, store_options
@@ -21,6 +22,7 @@ from politics.cli.durations import DURATION, duration
 from politics.health.status import JobKind, LeaseState, LeaseStatus, read_status
 from politics.health.verdict import FIRST_ELECTION_SECONDS
 from politics.ops.command.leases import is_unused
+from politics.ops.overview.add_ons import is_sharded
 from politics.ops.overview.control import retire, send_commands, suggest_group
 from politics.ops.overview.groups import GroupPoller, no_discovery
 from politics.ops.overview.row import Row
@@ -97,7 +99,9 @@ def forget(
             return
         record = decode(group, cell.data)
         tick = read_note(record.note)
-        if tick and tick_lead_ms(tick, wall_ms()):
+        if is_retired(record) and is_sharded(partial(look, register), group):  # the name now stands for the shards
+            _forget_without_record(register, group, yes=yes)
+        elif tick and tick_lead_ms(tick, wall_ms()):
             _forget_tick(register, group, tick, store_options(store, servers), yes=yes)
         else:
             _forget_record(register, group, record, yes=yes)

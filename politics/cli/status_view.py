@@ -118,7 +118,7 @@ def _affected(rows: list[Row]) -> str:
 
 
 def _is_stopped_job(row: Row) -> bool:
-    return row.stopped and bool(row.scheduler)
+    return row.stopped and bool(row.scheduler) and not row.has_namesake
 
 
 def _problem_lines(rows: list[Row]) -> Iterator[list[str]]:

@@ -21,6 +21,8 @@ HUNG_AFTER_SECONDS = 3600.0
 """A run that is overdue for this long is considered hung."""
 UNUSED_AFTER_SECONDS = 24 * 3600.0
 """A job that nobody asks about is considered unused after this long without a leader or a process."""
+PLACEHOLDER_TTL_SECONDS = 0.001
+"""The TTL of a record that `politics forget` has put in place of an unreadable one. The real TTL is unknown."""
 
 
 class Severity(enum.IntEnum):
@@ -119,6 +121,7 @@ class Evidence:
         split_details: which of them uses which store, and what to do about it.
         elsewhere: whether they all use another store than the observer.
         orphaned: whether its scheduler is running, and every process is known to lack this job.
+        has_namesake: whether a group or its record has the scheduler's name, so that advice must name the job.
         leader_reached_tick: whether the leader's own clock has reached a tick that is in the observer's future.
     """
 
@@ -135,6 +138,7 @@ class Evidence:
     split_details: str = ""
     elsewhere: bool = False
     orphaned: bool = False
+    has_namesake: bool = False
     leader_reached_tick: bool = False
 
 
@@ -275,11 +279,15 @@ def _without_record(status: LeaseStatus, now: float, evidence: Evidence) -> Prob
         return Problem(Reason.NEWBORN, text)
     if not _is_wanted(status, evidence):
         return None
-    cause = "was restored or has failed over" if status.state is LeaseState.RESTORED else "is new or was restarted"
+    cause = "is new, has failed over or was restarted"
+    if status.state is LeaseState.RESTORED:
+        cause = "was restored, was restarted or has failed over"
     if now - status.written >= status.ttl + FIRST_ELECTION_SECONDS:
         text = f"No leader: the store {cause}, and no worker has been elected since."
         return Problem(Reason.LEADERLESS, text, status.written)
     wait = f" Workers first wait for lease_ttl ({format_duration(status.ttl)})." if status.ttl else ""
+    if status.ttl == PLACEHOLDER_TTL_SECONDS:
+        wait = " Workers first wait for lease_ttl."
     return Problem(Reason.NEWBORN, f"No leader yet: the store {cause}.{wait}")
 
 
@@ -288,7 +296,8 @@ def _after_release(status: LeaseStatus, now: float, evidence: Evidence) -> Probl
     have_all_stopped = evidence.has_process is False
     is_process_unknown = evidence.has_process is None
     if have_all_stopped:
-        advice = forget_advice(status.scheduler or status.name, retired=status.retired)
+        name = status.scheduler if status.scheduler and not evidence.has_namesake else status.name
+        advice = forget_advice(name, retired=status.retired)
         return Problem(Reason.STOPPED, f"No leader: all its processes have stopped. Start one. {advice}")
     if status.is_held_between_runs and is_process_unknown:
         # A standby that we cannot see would take over soon, without waiting for the next tick or the end of a pause.
@@ -353,6 +362,12 @@ def _last_run(status: LeaseStatus) -> Problem | None:
     # 1. The job fails repeatedly.
     if final_failures >= FAILURES_BEFORE_YIELDING:
         return Problem(Reason.FAILING, f"The job has failed {count} attempts in a row{why}")
+    if status.kind is JobKind.CONTINUOUS and status.attempts.exhausted:
+        text = (
+            f"At least {status.attempts.crashes} owners in a row have crashed or been killed within a minute of "
+            "starting it. See their logs, and look for out-of-memory kills."
+        )
+        return Problem(Reason.FAILING, text)
     if status.failures.keeps_being_interrupted:
         text = f"The job has been interrupted {status.failures.interruptions} times in a row, and may never finish."
         return Problem(Reason.FAILED, text)
@@ -398,10 +413,30 @@ def _timeliness(status: LeaseStatus, now: float) -> Problem | None:
     if not status.leader or status.due is None or now - status.due < LATE_AFTER_SECONDS:
         return None
     if status.unfinished:
-        reason = Reason.HANGING if now - status.due >= HUNG_AFTER_SECONDS else Reason.OVERDUE
-        text = f"The job is still running although the next {_unit(status)} is due. It may be hung."
-        return Problem(reason, text, status.due)
+        return _overrun(status, status.due, now)
     return None if status.paused else _late(status, status.due)
+
+
+def _overrun(status: LeaseStatus, due: float, now: float) -> Problem | None:
+    """Return the problem with a run that goes on after the next one was `due`.
+
+    After an outage, a run can start when the next one is long overdue. Only the time since its start counts then.
+    """
+    since = max(due, _earliest_start(status, now))
+    if now - since < LATE_AFTER_SECONDS:
+        return None
+    reason = Reason.HANGING if now - since >= HUNG_AFTER_SECONDS else Reason.OVERDUE
+    text = f"The job is still running although the next {_unit(status)} is due. It may be hung."
+    return Problem(reason, text, since)
+
+
+def _earliest_start(status: LeaseStatus, now: float) -> float:
+    """Return when the current run has started at the earliest, or 0 if the record does not tell."""
+    if status.started is not None:
+        return status.started
+    # A record that lists skipped ticks has no room for the run's age.
+    elected = status.fence / 1000  # a fencing token approximates the election time, unless a clock was once ahead
+    return elected if elected <= now else 0.0
 
 
 def _late(status: LeaseStatus, since: float) -> Problem:
@@ -431,7 +466,7 @@ def _dropped(status: LeaseStatus) -> Problem | None:
     if not count:
         return None
     runs = f"1 {_unit(status)} was" if count == 1 else f"{count} {_unit(status)}s were"
-    cause = "because the store was new or had lost the record, e.g. in a restart"
+    cause = "because the store was new, was restarted or had failed over"
     if status.kind is JobKind.SCHEDULE:  # the record does not say which it was
         cause = f"for being too late (`deadline` or `catch_up`), or {cause}"
     return Problem(Reason.DROPPED, f"{runs} skipped {cause}.")

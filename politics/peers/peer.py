@@ -117,6 +117,11 @@ def lacks_job(peer: Peer, lease: str) -> bool:
     return bool(peer._jobs) and all(job.name != name for job in peer._jobs)
 
 
+def has_job(peer: Peer, lease: str) -> bool:
+    """Return whether a scheduler's process certainly has this job. False if it does not announce its jobs."""
+    return bool(peer._jobs) and not lacks_job(peer, lease)
+
+
 def display_name(peer: Peer) -> str:
     """Return the name of a peer's group or scheduler."""
     return peer.group.removesuffix("/") if isinstance(peer, SchedulerPeer) else peer.group

@@ -173,7 +173,9 @@ class SharedLifeCycle(TokenLifeCycle):
         )
         if table.in_doubt:
             remaining = table.due(self._clock.now()) - self._clock.now()
-            cause = " (the store is new, lost the record, or had another bucket count)" if note.lost else ""
+            cause = ""
+            if note.lost:
+                cause = " (the store is new, was restarted or has failed over, or the bucket count has changed)"
             message = "%s: a previous leader may have assigned %d buckets%s; reassigning unclaimed ones in %.0f s"
             level = logging.WARNING if note.lost else logging.INFO
             log.log(level, message, self.group, table.in_doubt, cause, remaining)

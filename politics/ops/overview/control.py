@@ -97,9 +97,10 @@ def _check_recipient(group: str, record: Record, commands: Commands, *, schedule
         )
     if scheduled or TRIGGER in commands:
         if record.state is State.VACANT and not record.note:
+            wait = "after lease_ttl" if record.forgotten else f"in {record.ttl:g} s"
             raise CommandRejected(
-                f"{group!r} has had no leader yet, because its store is new or lost the record. Try again in "
-                f"{record.ttl:g} s"
+                f"{group!r} has had no leader yet, because its store is new, was restarted or has failed over. "
+                f"Try again {wait}"
             )
         raise CommandRejected(
             f"{group!r} has no schedule in its record: its workers have none, or it has had no leader yet. "

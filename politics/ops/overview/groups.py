@@ -156,7 +156,7 @@ class GroupPoller:
         groups = self._named.choose(self._snapshot, live)
         rows, _ = self._read(groups, live)
         rows = [self._as_scheduler(row, live.schedulers.get(row.group, [])) for row in rows]
-        return [replace(row, required=self._named.is_required(row)) for row in rows]
+        return self._named.select(rows)
 
     def _as_scheduler(self, row: Row, processes: list[Peer]) -> Row:
         """Show the processes of a named scheduler whose jobs were not found."""
@@ -203,6 +203,13 @@ class GroupPoller:
                         rows[index] = self._reader.unreachable(row.group, str(exc), self.now)
         has_discovery = self._discover is not no_discovery
         rows = with_processes(rows, schedulers, sees_workers=has_discovery)
-        rows = [with_abandoned_job(row) for row in rows]
+        rows = [self._with_namesake(with_abandoned_job(row)) for row in rows]
         elsewhere = live.schedulers.keys() - schedulers.keys()
         return rows, elsewhere
+
+    def _with_namesake(self, row: Row) -> Row:
+        """Set `has_namesake` in the row of a stopped job. Only the advice for those would name the scheduler."""
+        if not (row.stopped and row.scheduler):
+            return row
+        self._snapshot.fetch([row.scheduler])
+        return replace(row, has_namesake=bool(self._snapshot.cells.get(row.scheduler)))

@@ -95,7 +95,8 @@ def _with_subject(problem: Problem, row: Row) -> str:
     """Name the problem's subject, so that what a store or a scheduler has in common is reported once."""
     if problem.reason is Reason.STORE:
         return problem.text
-    if row.scheduler and problem.reason in (Reason.STOPPED, Reason.SPLIT, Reason.ELSEWHERE, Reason.IMPAIRED):
+    is_about_processes = problem.reason in (Reason.STOPPED, Reason.SPLIT, Reason.ELSEWHERE, Reason.IMPAIRED)
+    if is_about_processes and row.scheduler and not row.has_namesake:
         return f"{row.scheduler}: {problem.text}"
     return f"{row.group}: {problem.text}"
 

@@ -1,18 +1,21 @@
 """Selects the groups to read when the user has named groups or schedulers."""
 
 import contextlib
-from collections.abc import Sequence, Set
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import replace
 
 from election import Register, StoreUnavailable
 from election.clock import SystemClock
 from election.errors import BadRecord
 from election.record import check_name, is_retired
 from politics.health.status import JobKind
-from politics.ops.overview.add_ons import is_sharded
+from politics.health.verdict import Evidence, is_unused
+from politics.ops.overview.add_ons import is_sharded, read_shards
 from politics.ops.overview.prefixes import names_under, recorded_groups
 from politics.ops.overview.processes import LiveProcesses
 from politics.ops.overview.row import Row
 from politics.ops.overview.snapshot import PollCache
+from politics.peers.peer import has_job
 from politics.worker.cron.job_list import read_job_list
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
 
@@ -28,8 +31,9 @@ class NamedGroups:
     Args:
         register: The store.
         names: The groups and schedulers.
-        strict: Has two effects. First, a named lock or feed needs a leader, like any other named group. Second, a name
-            that is not a group is a prefix. Unless it is a scheduler's, finding its groups takes a scan of the store.
+        strict: Has three effects. First, a named lock or feed needs a leader, like any other named group. Second, a
+            name that is not a group is a prefix. Unless it is a scheduler's, finding its groups takes a scan of the
+            store. Third, a name that a group shares with a scheduler stands for both.
     """
 
     def __init__(self, register: Register, names: Sequence[str], *, strict: bool) -> None:
@@ -38,6 +42,8 @@ class NamedGroups:
         self._strict = strict
         self._jobs: dict[str, list[str]] = {}  # by scheduler; read again every `LIST_JOBS_SECONDS`
         self._jobs_read_at: dict[str, float] = {}
+        self._shared: set[str] = set()
+        """The names in `_jobs` that a group has too. That group may have replaced the scheduler."""
         self._under: dict[str, set[str]] = {}
         """The groups under each name, apart from its `_jobs`. They are looked up once, and only if `strict`."""
         self.coverage: list[str] = []
@@ -46,10 +52,10 @@ class NamedGroups:
     def choose(self, snapshot: PollCache, live: LiveProcesses) -> list[str]:
         """Return the names, with each scheduler replaced by its jobs, and each prefix by its groups."""
         snapshot.fetch(self.names)
-        # 1. A name without a record may be a scheduler's.
+        # 1. A name may be a scheduler's.
         with contextlib.suppress(StoreUnavailable):  # the rows report it
             for name in self.names:
-                if _has_no_record(snapshot, name) and self._is_job_list_due(name):
+                if name in snapshot.cells and self._is_job_list_due(name):
                     self._read_jobs(name, snapshot, live)
         # 2. A name may also be a prefix. `_find_under` relies on the jobs from step 1.
         for name in self.names:
@@ -60,33 +66,57 @@ class NamedGroups:
                     self.coverage.append(f"The groups under {name} could not be listed.")
         return [group for name in self.names for group in self._groups_of(name)]
 
-    def is_required(self, row: Row) -> bool:
-        """Return whether a group needs a leader because it was named, even if it looks unused."""
-        if row.group in self.names:
-            is_feed = row.items is not None and row.items.is_feed
-            may_be_free = row.lease.kind is JobKind.LOCK or is_feed
-            return self._strict or not may_be_free
-        is_under_prefix = any(row.group in groups for groups in self._under.values())
-        if is_under_prefix and not row.scheduler:
-            return True
-        # It is a scheduler's job. An idle one may have been removed from the scheduler, so it is required only if the
-        # whole scheduler has stopped, or if no record says yet what kind of job it is.
-        return row.stopped or row.lease.kind is JobKind.UNKNOWN
+    def select(self, rows: Sequence[Row]) -> list[Row]:
+        """Set `required` in the rows of the chosen groups, and leave out what remains of a replaced scheduler."""
+        scheduler_of = {job: name for name, jobs in self._jobs.items() for job in jobs}
+        scheduler_of |= {row.group: row.scheduler for row in rows if row.scheduler}
+        last_written = _last_writes(rows, scheduler_of)
+        selected = []
+        for row in rows:
+            scheduler = scheduler_of.get(row.group, "")
+            is_under_prefix = any(row.group in groups for groups in self._under.values())
+            if row.group in self.names:
+                is_feed = row.items is not None and row.items.is_feed
+                may_be_free = row.lease.kind is JobKind.LOCK or is_feed
+                required = self._strict or not may_be_free
+            elif is_under_prefix and not row.scheduler:
+                required = True
+            elif scheduler in self._shared and not row.processes:
+                is_left_over = row.unused or row.is_unknown  # `--ran-within` would report such a job for ever
+                if not is_left_over:
+                    selected.append(replace(row, has_namesake=True))
+                continue
+            else:
+                required = _is_job_required(row, last_written.get(scheduler, 0.0))
+            selected.append(replace(row, required=required))
+        return selected
 
     def _groups_of(self, name: str) -> list[str]:
         groups = {*self._jobs.get(name, ()), *self._under.get(name, ())}
-        return sorted(groups) if groups else [name]
+        if not groups or name in self._shared:
+            groups.add(name)
+        return sorted(groups)
 
     def _is_job_list_due(self, name: str) -> bool:
         return name not in self._jobs or clock.now() - self._jobs_read_at[name] >= LIST_JOBS_SECONDS
 
     def _read_jobs(self, name: str, snapshot: PollCache, live: LiveProcesses) -> None:
+        """Update `_jobs` and `_shared` for a name whose own cell has been read."""
+        has_own_record = not _has_no_record(snapshot, name) and not _is_retired(snapshot, name)
+        if has_own_record and not self._strict:
+            return
         if listed := read_job_list(self._register, name):
             self._jobs[name] = _without_retired(snapshot, listed)
+        elif has_own_record:
+            self._jobs[name] = []  # so that the rechecks of an ordinary group do not look for a list again
         elif live.is_scheduler(name):
             # A 0.4.0 scheduler announces itself but writes no list, so only a scan finds its jobs.
             self._jobs[name] = scheduler_jobs(self._register, name)
         self._jobs_read_at[name] = clock.now()
+        if self._strict and self._jobs.get(name) and (has_own_record or _has_shard_owner(snapshot, name)):
+            self._shared.add(name)
+        else:
+            self._shared.discard(name)
 
     def _find_under(self, name: str, snapshot: PollCache, live: LiveProcesses) -> set[str]:
         """Return the groups to check for `name` as a prefix, and add to `coverage` if there may be more."""
@@ -94,14 +124,14 @@ class NamedGroups:
 
         # 1. A scheduler. Do not scan: its check must finish in time, however many locks the store holds.
         jobs = self._jobs.get(name)
-        if jobs:
+        if jobs and name not in self._shared:
             self.coverage.append(f"Covered: the jobs of {name}, and live workers found under that name.")
             return running.difference(jobs)
 
-        # 2. A group, which stands only for itself.
+        # 2. A group, which is no prefix.
         is_only_prefix = _has_no_record(snapshot, name) and not _is_group(name, snapshot, live)
         if not is_only_prefix:
-            if running.difference(self.names):
+            if running.difference(self.names, jobs or ()):
                 self.coverage.append(f"Covered: the group {name} itself. Name the groups under {name} too.")
             return set()
 
@@ -120,6 +150,36 @@ class NamedGroups:
         for scheduler in names_under(prefix, live.schedulers):
             groups.update(_without_retired(snapshot, read_job_list(self._register, scheduler)))
         return groups
+
+
+def _is_job_required(row: Row, last_written: float) -> bool:
+    """Return whether a named scheduler's job stays required with age. One that may have been removed does not.
+
+    Args:
+        row: The job.
+        last_written: The Unix time of the last write to any job of that scheduler.
+    """
+    if row.stopped or row.lease.kind is JobKind.UNKNOWN:
+        return True
+    if row.processes:
+        return any(has_job(peer, row.group) for peer in row.processes)
+    # The scheduler is dead, or does not announce itself. The job counts as removed if the scheduler went on without it.
+    return not is_unused(row.lease, last_written, Evidence())
+
+
+def _last_writes(rows: Sequence[Row], scheduler_of: Mapping[str, str]) -> dict[str, float]:
+    """Return for each scheduler the Unix time of the last write to any of its jobs."""
+    last_written: dict[str, float] = {}
+    for row in rows:
+        if row.has_record and row.group in scheduler_of:
+            scheduler = scheduler_of[row.group]
+            last_written[scheduler] = max(last_written.get(scheduler, 0.0), row.lease.written)
+    return last_written
+
+
+def _has_shard_owner(snapshot: PollCache, name: str) -> bool:
+    shards = read_shards(snapshot.look, name, snapshot.now)
+    return shards is not None and bool(shards.ownership.owners)
 
 
 def _has_no_record(snapshot: PollCache, name: str) -> bool:

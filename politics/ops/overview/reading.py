@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from election import StoreUnavailable
 from election.errors import BadPolicy, BadRecord
-from election.record import Record, State
+from election.record import Record, State, is_retired
 from politics.health.divided_work import RecordReader
 from politics.health.status import LeaseState, LeaseStatus, read_status
-from politics.ops.overview.add_ons import read_items, read_shards
+from politics.ops.overview.add_ons import is_sharded, read_items, read_shards
 from politics.ops.overview.row import Row
 from politics.ops.overview.snapshot import PollCache
 from politics.ops.overview.write_times import WriteTimes
@@ -138,6 +138,8 @@ def read_row(
         record = look(group)
     except (BadRecord, BadPolicy) as exc:  # the store may list keys that are not valid group names
         return Row(LeaseStatus(group, now), now, where, record_error=str(exc))
+    if record and is_retired(record) and is_sharded(look, group):  # a `ShardWorker` has taken over the name
+        record = None
     lease = _status(group, record, now)
     if record is None:
         shards = read_shards(look, group, now)

@@ -46,7 +46,8 @@ class Row:
         similar: a known name that resembles an unknown group's name.
         runs: the run history, newest first, if it was read.
         lock_succeeded: the Unix time when a lock's last successful run started, according to its run history.
-        required, abandoned_in, elsewhere, orphaned, leader_reached_tick, store_error, record_error: see `Evidence`.
+        required, abandoned_in, elsewhere, orphaned, has_namesake, leader_reached_tick, store_error, record_error: see
+            `Evidence`.
     """
 
     lease: LeaseStatus
@@ -69,6 +70,7 @@ class Row:
     abandoned_in: Process | None = None
     elsewhere: bool = False
     orphaned: bool = False
+    has_namesake: bool = False
     leader_reached_tick: bool = False
     store_error: str = ""
     record_error: str = ""
@@ -164,6 +166,7 @@ class Row:
             split_details=self._split_details,
             elsewhere=self.elsewhere,
             orphaned=self.orphaned,
+            has_namesake=self.has_namesake,
             leader_reached_tick=self.leader_reached_tick,
         )
         # What remains is `has_process`: whether a process that could run the job is alive.
