@@ -1,1 +1,1 @@
-"""Add-on: `Scheduler` runs many scheduled jobs, each tick on one host. Start at `scheduler.py`."""
+"""`Scheduler` runs many scheduled jobs, each tick on one host. Start at `scheduler.py`."""
