@@ -20,6 +20,8 @@ CONTINUOUS_KEY = "continuous"
 """The metadata key that distinguishes a long-lived leader, such as `lead()`, from a lock holder."""
 LAST_HOLD_KEY = "held_ms"
 """Like `LAST_SUCCESS_KEY`, for `politics lock --hold`. It does not affect other commands that use the same lock."""
+MAX_SHARER_SILENCE = 0.4
+"""The longest gap between a live sharer's writes, as a fraction of the TTL. It renews after a third."""
 
 
 def inherited_metadata(record: Record | None) -> dict[str, Any]:
@@ -49,6 +51,18 @@ def seems_held(first: View, view: View, wall_ms: int) -> bool:
         return False
     changed = first.record is not None and first.record.key != record.key
     return changed or abs(wall_ms - record.at_ms) < record.ttl_ms
+
+
+def sharers_seem_dead(view: View, kept_out_since: float, now: float) -> bool:
+    """Return whether the listed sharers have all missed a renewal while a writer has kept new ones out.
+
+    `seems_held` cannot tell, because sharers that come and go write a dead one's name back and keep the record recent.
+    This too only decides how long to wait.
+    """
+    if view.record is None or not sharers(view.record):
+        return False
+    silent_since = max(view.since, kept_out_since)
+    return now - silent_since > MAX_SHARER_SILENCE * view.record.ttl
 
 
 def is_locked(record: Record, wall_ms: int, *, for_sharer: bool) -> bool:

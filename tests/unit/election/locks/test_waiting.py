@@ -1,4 +1,4 @@
-"""A try-lock whose swap is rejected decides without sleeping."""
+"""When a lock with a timeout gives up: after a rejected swap, and behind dead and live readers."""
 
 import contextlib
 from collections.abc import Callable
@@ -8,8 +8,11 @@ import pytest
 from election import Lock, NotElected, ReadWriteLock, Register, Semaphore
 from election.cell import LeaseCell, write_orders
 from election.clock import SystemClock
+from election.lease import LeasePolicy
+from election.locks.shared_lease import LockCandidate, SharedCandidate
 from election.locks.waiting import WaitStrategy
 from election.testing import FaultyStore
+from politics.testing import Rehearsal
 
 
 class NeverSleeps(WaitStrategy):
@@ -66,3 +69,61 @@ def test_command_does_not_win_the_race(store):
     link = overtaken(store, lambda: write_orders(store.link(), "x", lambda _record: {"paused": False}))
     with Lock("x", store=link).wait_for(0, waiting=NeverSleeps()) as term:
         assert term.valid
+
+
+TTL = 10
+
+
+def take_and_die(test: Rehearsal, kind: type[LockCandidate], name: str) -> None:
+    candidate = kind(test.store.link(), name, LeasePolicy(TTL), renew_with=lambda _register, _term: None)
+    assert candidate.attempt()
+
+
+def read_briefly(test: Rehearsal, lock: ReadWriteLock, seconds: int) -> None:
+    """Let one reader come and go every second."""
+    for _ in range(seconds):
+        test.clock.advance(1)
+        lock.read.acquire(timeout=0).resign()
+
+
+def test_writer_with_half_a_ttl_outwaits_a_dead_reader_that_others_keep_listed():
+    with Rehearsal() as test:
+        take_and_die(test, SharedCandidate, "x")
+        lock = ReadWriteLock("x", store=test.store.link(), ttl=TTL)
+        read_briefly(test, lock, 3 * TTL)
+        started = test.clock.now()
+        with lock.write.acquire(timeout=TTL / 2):
+            assert TTL < test.clock.now() - started < 1.1 * TTL
+
+
+def test_writer_that_tries_again_outwaits_a_dead_reader_and_a_dead_waiting_writer():
+    """No single attempt is long enough to take over the dead writer's turn."""
+    with Rehearsal() as test:
+        take_and_die(test, SharedCandidate, "x")
+        lock = ReadWriteLock("x", store=test.store.link(), ttl=TTL)
+        take_and_die(test, LockCandidate, "x/next")
+        test.clock.advance(TTL)
+        read_briefly(test, lock, 1)
+        with pytest.raises(NotElected):
+            lock.write.acquire(timeout=TTL / 2)
+        read_briefly(test, lock, TTL)
+        with lock.write.acquire(timeout=TTL / 2) as term:
+            assert term.valid
+
+
+@pytest.mark.parametrize("timeout", [0, TTL / 10, TTL / 2, 2 * TTL])
+def test_writer_gives_up_on_time_behind_a_live_reader(timeout):
+    with Rehearsal() as test, ReadWriteLock("x", store=test.store.link(), ttl=TTL).read.acquire():
+        started = test.clock.now()
+        with pytest.raises(NotElected):
+            Lock("x", store=test.store.link(), ttl=TTL).acquire(timeout=timeout)
+        assert test.clock.now() - started == pytest.approx(timeout, abs=0.1)
+
+
+def test_writer_with_a_short_timeout_gives_up_on_time_behind_a_reader_that_has_just_died():
+    with Rehearsal() as test:
+        take_and_die(test, SharedCandidate, "x")
+        writer = Lock("x", store=test.store.link(), ttl=TTL, timeout=1)
+        for _ in range(8):
+            with pytest.raises(NotElected):
+                writer.acquire()
