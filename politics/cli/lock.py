@@ -1,6 +1,7 @@
 """`politics lock`: run a command under a distributed lock."""
 
 import contextlib
+import signal
 import sys
 import time
 from collections.abc import Mapping
@@ -41,6 +42,8 @@ EXIT_SKIPPED = 77
 
 MIN_STORE_WAIT_SECONDS = 5.0
 """How long to wait for the store even with `--wait 0`. The store may be restarting, or busy with other cron jobs."""
+STOP_SIGNALS = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
+"""The signals that ask this process to exit. The others that it forwards are only meant for the command."""
 
 
 class LockHeld(Exception):
@@ -49,6 +52,17 @@ class LockHeld(Exception):
 
 class Skipped(Exception):
     """A successful run already started within the `--once-per` period."""
+
+
+class _LockSignals(SignalQueue):
+    """A signal queue that remembers a request to stop, also after the signal was forwarded to the command."""
+
+    stop_requested = False
+
+    def put(self, number: int) -> None:
+        if number and signal.Signals(number).name in STOP_SIGNALS:  # 0 is a plain wake-up
+            self.stop_requested = True
+        super().put(number)
 
 
 WaitOption = Annotated[
@@ -166,7 +180,7 @@ def lock(
 
     is_exclusive = not shared and permits is None
     run = _LockedRun(name, once_per=once_per, hold=hold, shared=shared, is_exclusive=is_exclusive, quiet=quiet)
-    with open_store(store, servers) as register, SignalQueue(*signals_to_handle()) as signals, notifying_systemd():
+    with open_store(store, servers) as register, _LockSignals(*signals_to_handle()) as signals, notifying_systemd():
         if permits is not None:
             target: Lock = Semaphore(name, permits, store=register, ttl=ttl, fast_failover=fast_failover)
         elif shared:
@@ -195,7 +209,8 @@ def lock(
                 recorder.exited(exc.exit_code)
                 raise
             recorder.stopped(time_limit)  # does nothing if the command exited on its own, and `record` was called
-            hold_until(term, acquired_at + (hold or 0.0), signals)
+            if not signals.stop_requested:
+                hold_until(term, acquired_at + (hold or 0.0), signals)
             raise typer.Exit(status)  # a lost lease is reported by the exit code, not by LeadershipLost
 
 

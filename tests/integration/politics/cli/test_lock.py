@@ -286,6 +286,25 @@ def test_hold_ends_on_a_signal_or_resign(locks: Locks, how: str) -> None:
     assert locks.run("true", options=("--wait", "0")).status == 0
 
 
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP"])
+def test_hold_is_skipped_after_a_stop_signal_during_the_command(locks: Locks, name: str) -> None:
+    command = "trap 'exit 3' TERM INT QUIT HUP; echo ready; while :; do sleep 0.1; done"
+    holder = locks.start("sh", "-c", f"ulimit -c 0; {command}", options=("--hold", "1h"))
+    holder.send_signal(signal.Signals[name])
+    assert holder.wait(DEADLINE) == 3
+    assert locks.run("true", options=("--wait", "0")).status == 0
+
+
+@pytest.mark.parametrize("ending", ["exit 0", "kill -TERM $$"], ids=["succeeds", "is killed"])
+def test_hold_survives_a_signal_for_the_command(locks: Locks, ending: str) -> None:
+    command = f"trap '{ending}' USR1; echo ready; while :; do sleep 0.1; done"
+    holder = locks.start("sh", "-c", command, options=("--hold", "1h"))
+    holder.send_signal(signal.SIGUSR1)
+    until(lambda: not children(holder.pid), "the end of the command")
+    assert locks.run("true", options=("--wait", "0")).status == 75
+    assert holder.poll() is None
+
+
 def test_hold_does_not_apply_if_the_command_could_not_start(locks: Locks) -> None:
     assert locks.run("no-such-program", options=("--hold", "1h")).status == 127
     assert locks.run("true", options=("--wait", "0")).status == 0
