@@ -9,6 +9,7 @@ import contextlib
 import math
 import threading
 from collections.abc import Callable
+from typing import Any
 
 from election.clock import SystemClock
 from election.locks.waiting import WaitStrategy
@@ -79,7 +80,7 @@ class AsyncBlock:
         self._exc_info = exc_info
         self._leaving.set()
         self._waiting.wake()
-        if exc_info[0] is GeneratorExit:  # a coroutine that is being closed cannot wait
+        if exc_info[0] is GeneratorExit and not may_wait_while_closing(self.task):
             return
         cancelled: asyncio.CancelledError | None = None
         while not self._finished.is_set():
@@ -113,6 +114,21 @@ class AsyncBlock:
 
 open_blocks: dict[LeaseTerm, AsyncBlock] = {}
 """The blocks that hold a lock, in all event loops."""
+
+
+def may_wait_while_closing(owner: asyncio.Task[Any] | None) -> bool:
+    """Return whether a block that `GeneratorExit` has ended may still await. `owner` is the task that entered it.
+
+    An async generator may, because some task awaits its `aclose()`. A coroutine that is being closed may not.
+    """
+    try:
+        current = asyncio.current_task()
+    except RuntimeError:  # no event loop is running
+        return False
+    if owner is None or current is None or current.get_loop() is not owner.get_loop():
+        return False
+    # Outside its own task, the owner's coroutine runs only if it is being closed.
+    return current is owner or not getattr(owner.get_coro(), "cr_running", False)
 
 
 def is_held_by_current_task(register: Register, name: str) -> bool:

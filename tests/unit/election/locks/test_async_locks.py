@@ -161,8 +161,54 @@ def test_abandoned_async_generator_releases_its_own_permit(store):
         streaming = await anext(rows)
         async with permits as other:
             await asyncio.ensure_future(rows.aclose())
-            await asyncio.to_thread(until, lambda: streaming.resigned)
+            assert streaming.resigned
             assert other.valid
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("closer", ["its own task", "another task", "the end of the loop"])
+def test_closing_an_async_generator_waits_for_the_release(closer):
+    store = FaultyStore(SystemClock())
+    link = store.link()
+    generators = []  # keeps the garbage collector from closing it
+
+    async def stream():
+        async with Lock("a", store=link, ttl=DEADLINE):
+            yield
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        rows = stream()
+        generators.append(rows)
+        await anext(rows)
+        # The release cannot finish unless the loop runs meanwhile.
+        link.before = lambda _method: asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result(DEADLINE)
+        if closer == "its own task":
+            await rows.aclose()
+        elif closer == "another task":
+            await asyncio.ensure_future(rows.aclose())
+        else:
+            await loop.shutdown_asyncgens()
+        assert look(store.link(), "a").state is State.OPEN
+
+    asyncio.run(main())
+
+
+def test_coroutine_that_is_closed_releases_its_lock_without_waiting(store):
+    async def hold(entered):
+        async with Lock("a", store=store) as term:
+            entered.set_result(term)
+            await asyncio.Event().wait()
+
+    async def main():
+        entered = asyncio.get_running_loop().create_future()
+        task = asyncio.create_task(hold(entered))
+        term = await entered
+        task.get_coro().close()  # raises if the coroutine awaits
+        await asyncio.to_thread(until, lambda: term.resigned)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
 
     asyncio.run(main())
 
