@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack
 
-from politics.leading import AsyncTerm, Options, work_while_leading
-from politics.leading.async_lead import require_async
+from politics.leading import AsyncTerm, Options
+from politics.leading.async_lead import require_async, work_until_stopped
 from politics.leading.leader_loop import LeaderLoop
 from politics.settings import find_store
 
@@ -56,10 +56,13 @@ def leading(
     async def entered(app: Any) -> AsyncIterator[Any]:
         async with contextlib.AsyncExitStack() as stack:
             state = await stack.enter_async_context(lifespan(app)) if lifespan else None
-            task = asyncio.create_task(work_while_leading(name, work, **options), name=f"politics-{name}")
+            stopping = asyncio.Event()
+            campaign = work_until_stopped(name, work, options, stopping=stopping)
+            task = asyncio.create_task(campaign, name=f"politics-{name}")
             try:
                 yield state
             finally:
+                stopping.set()
                 task.cancel()
                 await asyncio.wait({task})
 

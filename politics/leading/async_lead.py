@@ -22,6 +22,7 @@ from typing import Any, NoReturn, Unpack
 from election import BadPolicy, ElectionError, LeadershipLost, LeasePolicy, LeaseTerm
 from election.clock import LostEvent, SystemClock
 from election.durations import Duration
+from election.locks.async_blocks import may_wait_while_closing
 from politics.leading.leader_loop import LeaderLoop, Options, pause_after_term, report_term
 from politics.runtime.outcome import classify
 from politics.runtime.term_parameter import report_term_parameter
@@ -108,6 +109,8 @@ class Lead:
         self._user_code = contextlib.AsyncExitStack()
         self._cancelled = False
         """Whether this object cancelled the block's task."""
+        self._requests_at_loss = 0
+        """The number of cancellation requests that the task had when the lease was lost."""
 
     async def __aenter__(self) -> AsyncTerm:
         task = asyncio.current_task()
@@ -139,13 +142,17 @@ class Lead:
         assert self._task is not None
         self._task.remove_done_callback(self._report_end_of_task)
         await self._user_code.aclose()  # never suspends
-        if exc_type is GeneratorExit:  # the coroutine is being closed, so it cannot wait for the release
+        if exc_type is GeneratorExit and not may_wait_while_closing(self._task):
             self._request_release()
             return
         # As in asyncio.timeout(), a concurrent cancellation from elsewhere propagates.
         is_cancelled_only_by_us = False
         if self._cancelled:
             other_requests = self._task.uncancel()  # withdraws our request, and returns how many are left
+            # Before Python 3.13, a `TaskGroup` whose task has failed leaves a request behind. It was handled long ago,
+            # like any other that precedes ours and is not propagating now.
+            if _first_cancel_message(exc) == (self._lost_reason,):
+                self._cancelling = max(self._cancelling, min(other_requests, self._requests_at_loss))
             is_cancelled_only_by_us = other_requests <= self._cancelling
         await self._release()
         if is_cancelled_only_by_us and exc_type is not None and issubclass(exc_type, asyncio.CancelledError):
@@ -178,7 +185,8 @@ class Lead:
             log.warning("%s: timed out waiting for the store to release the lease", self._leader_loop.group)
         # The error may come from our own request, which `__aexit__` has already withdrawn. In that case it is dropped.
         is_cancelled_by_others = self._task.cancelling() > self._cancelling
-        if deferred_error and is_cancelled_by_others:
+        is_another_task = asyncio.current_task() is not self._task  # e.g. one that closes an async generator
+        if deferred_error and (is_cancelled_by_others or is_another_task):
             raise deferred_error
 
     # Event loop.
@@ -189,12 +197,21 @@ class Lead:
 
     def _on_lost(self, reason: str) -> None:
         assert self._task is not None
+        self._requests_at_loss = self._task.cancelling()
+        if self._requests_at_loss > self._cancelling:
+            # Let the task receive a pending cancellation first, or ours would replace its message.
+            self._loop.call_soon(self._interrupt, reason)
+        else:
+            self._interrupt(reason)
+
+    def _interrupt(self, reason: str) -> None:
+        assert self._task is not None
         self._lost_event.set()
         if not self._exited.is_set():
             self._lost_reason = reason
             if self._cancel:
                 self._cancelled = True
-                self._task.cancel()
+                self._task.cancel(reason)
 
     def _report_end_of_task(self, _task: object) -> None:
         """Log a usage error. `__aexit__` removes this callback, so it runs only if the block outlives its task."""
@@ -228,6 +245,19 @@ class Lead:
             self._loop.call_soon_threadsafe(function, *args)
         except RuntimeError:  # the loop is closed, so the block is gone
             self._request_release()
+
+
+def _first_cancel_message(error: BaseException | None) -> tuple[object, ...] | None:
+    """Return the `args` of the cancellation that began to unwind the block, or None if there is none.
+
+    A later one may have interrupted its clean-up. One that a timeout or a task group has turned into an error is over.
+    """
+    message = None
+    while error is not None and not isinstance(error, TimeoutError | BaseExceptionGroup):
+        if isinstance(error, asyncio.CancelledError):
+            message = error.args
+        error = error.__context__
+    return message
 
 
 def lead(name: str, *, cancel: bool = True, time_limit: Duration | None = None, **options: Unpack[Options]) -> Lead:
@@ -285,6 +315,8 @@ async def work_while_leading(
     the lease is released, and the next campaign starts after a backoff. If it returns, the process stays leader and
     idles, so `work` runs once per term.
 
+    `work` runs in the calling task. If it catches `CancelledError`, it must raise it again, or the loop continues.
+
     Args:
         name: the lease name; printable, at most 80 bytes.
         work: a coroutine function that takes an `AsyncTerm`, or no arguments.
@@ -293,6 +325,13 @@ async def work_while_leading(
     Raises:
         BadPolicy: the name or a duration is invalid, or `work` is not async.
     """
+    await work_until_stopped(name, work, options, stopping=asyncio.Event())
+
+
+async def work_until_stopped(
+    name: str, work: Callable[..., Awaitable[object]], options: Options, *, stopping: asyncio.Event
+) -> NoReturn:
+    """Implement `work_while_leading`. If `stopping` is set before the cancellation, it ends however `work` reacts."""
     require_async(name, work)
     job = accepting_term(work, "term")
     report_term_parameter(name, work, "term")
@@ -312,13 +351,14 @@ async def work_while_leading(
                     await job(term)
                 except BaseException as error:
                     # This must happen inside the block. Leaving it sets `lost` and writes the streak to the store.
-                    is_interruption = term.lost.is_set()
+                    is_interruption = term.lost.is_set() or stopping.is_set()
                     if isinstance(error, Exception):
                         streak.end(classify(error, stopped=is_interruption))
                     raise
                 is_interruption = True  # the job has succeeded, so no later error is its failure
                 failures = 0
-                await term.wait_lost()
+                if not stopping.is_set():
+                    await term.wait_lost()
         except BaseException as exc:
             task = asyncio.current_task()
             cancelled = isinstance(exc, asyncio.CancelledError) and (task is None or task.cancelling())
@@ -329,4 +369,6 @@ async def work_while_leading(
                 log.error("%s: cannot campaign, will retry: %s", name, exc)
             else:
                 failures = report_term(name, classify(exc, stopped=is_interruption), failures)
+        if stopping.is_set():
+            raise asyncio.CancelledError
         await asyncio.sleep(pause_after_term(failures, random.random(), poll))

@@ -10,6 +10,7 @@ import pytest
 from election import BadPolicy, BadStoreURL
 from politics.integrations.asgi import AsyncTerm, Lifespan, leading
 from tests.support.leaks import free, run
+from tests.support.waiting import SOON
 
 TTL = 600.0
 """Long enough that no lease expires during a test."""
@@ -49,6 +50,27 @@ def test_inner_lifespan_wraps_the_work_and_passes_its_state(old_store: str) -> N
     lifespan = leading("billing", app.work, lifespan=app.lifespan, store=old_store, lease_ttl=TTL)
     assert run(old_store, lambda: app.serve(lifespan, "works")) == {"connections": 3}
     assert app.story == ["opened", "works", "cleaned up", "closed"]
+
+
+@pytest.mark.parametrize("error", [None, ConnectionError("cannot close the connection")], ids=["returns", "raises"])
+def test_shutdown_ends_a_job_that_catches_its_cancellation(
+    old_store: str, error: Exception | None, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = Application()
+
+    async def work(term: AsyncTerm) -> None:
+        with contextlib.suppress(asyncio.CancelledError):
+            await app.work(term)
+        if error:
+            raise error
+
+    async def main() -> None:
+        async with asyncio.timeout(SOON):
+            await app.serve(leading("billing", work, store=old_store, lease_ttl=TTL), "works")
+
+    run(old_store, main)
+    assert app.story == ["works", "cleaned up"]
+    assert ("cannot close" in caplog.text) == bool(error)
 
 
 def test_lifespans_can_be_nested_and_reentered(old_store: str) -> None:

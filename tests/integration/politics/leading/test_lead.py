@@ -7,7 +7,7 @@ import itertools
 import random
 import signal
 import sys
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any
 
 import pytest
@@ -132,6 +132,135 @@ def test_external_cancellation_propagates_when_the_lease_is_lost_too(old_store: 
     run(old_store, main)
 
 
+def request_handover(store: str) -> None:
+    with contextlib.closing(open_register(store)) as register:
+        ask_to_resign(register, "billing")
+
+
+async def fail() -> None:
+    await asyncio.sleep(0)
+    raise ConnectionError("the warehouse is busy")
+
+
+async def handle_a_task_group_error() -> None:
+    """Before Python 3.13, this leaves the task with a cancellation request that nobody has made."""
+    with contextlib.suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail())
+
+
+async def wait_forever() -> None:
+    await asyncio.Event().wait()
+
+
+async def wait_in_a_task_group() -> None:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(wait_forever())
+
+
+async def wait_in_gather() -> None:
+    await asyncio.gather(wait_forever(), wait_forever())
+
+
+async def back_off_after_a_timeout() -> None:
+    try:
+        async with asyncio.timeout(0):
+            await wait_forever()
+    except TimeoutError:
+        await wait_forever()
+
+
+async def back_off_after_a_task_group_error() -> None:
+    try:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail())
+            await wait_forever()
+    except* ConnectionError:
+        await wait_forever()
+
+
+async def stop_a_helper_in_the_end() -> None:
+    helper = asyncio.create_task(wait_forever())
+    try:
+        await wait_forever()
+    finally:
+        helper.cancel()
+        await helper
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        wait_forever,
+        wait_in_a_task_group,
+        wait_in_gather,
+        back_off_after_a_timeout,
+        back_off_after_a_task_group_error,
+        stop_a_helper_in_the_end,
+    ],
+)
+def test_loss_after_a_handled_task_group_error_raises_leadership_lost(
+    old_store: str, wait: Callable[[], Awaitable[None]]
+) -> None:
+
+    async def body() -> None:
+        async with lead("billing", store=old_store, lease_ttl=TTL):
+            await handle_a_task_group_error()
+            await handle_a_task_group_error()
+            request_handover(old_store)
+            await wait()
+
+    with pytest.raises(LeadershipLost):
+        asyncio.run(body())
+
+
+@pytest.mark.parametrize("in_subtask", [False, True])
+def test_shutdown_propagates_if_the_lease_is_lost_during_its_clean_up(old_store: str, in_subtask: bool) -> None:
+    started = asyncio.Event()
+
+    async def work() -> None:
+        try:
+            started.set()
+            await wait_forever()
+        finally:
+            request_handover(old_store)
+            await wait_forever()
+
+    async def body() -> None:
+        async with lead("billing", store=old_store, lease_ttl=TTL):
+            await handle_a_task_group_error()
+            await (asyncio.create_task(work()) if in_subtask else work())
+
+    async def main() -> None:
+        task = asyncio.create_task(body())
+        await started.wait()
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    run(old_store, main)
+
+
+def test_shutdown_propagates_if_it_is_still_pending_when_the_lease_is_lost(
+    old_store: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The task is ready to run, so asyncio delivers both requests as one error."""
+
+    async def body() -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        leading = lead("billing", store=old_store, lease_ttl=TTL)
+        on_lost = leading._on_lost
+        monkeypatch.setattr(leading, "_on_lost", lambda reason: (task.cancel(), on_lost(reason)))
+        async with leading:
+            request_handover(old_store)
+            while True:
+                await asyncio.sleep(0)
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(body())
+
+
 def test_asyncio_timeout_ends_the_wait_for_a_held_lease(old_store: str) -> None:
 
     async def main() -> None:
@@ -204,7 +333,7 @@ def test_dropped_coroutine_releases_the_lease(old_store: str) -> None:
     until(lambda: free(old_store) and threads() <= before, "the end of its thread")
 
 
-def test_closing_an_async_generator_wakes_wait_lost(old_store: str) -> None:
+def test_closing_an_async_generator_releases_the_lease_and_wakes_wait_lost(old_store: str) -> None:
 
     async def terms() -> AsyncIterator[AsyncTerm]:
         async with lead("billing", store=old_store, lease_ttl=TTL) as term:
@@ -216,10 +345,11 @@ def test_closing_an_async_generator_wakes_wait_lost(old_store: str) -> None:
         waiting = asyncio.create_task(term.wait_lost())
         await asyncio.sleep(0)
         await generator.aclose()
+        assert not term.valid
+        assert free(old_store)
         await asyncio.wait_for(waiting, 10)
 
-    asyncio.run(main())
-    until(lambda: free(old_store))
+    run(old_store, main)
 
 
 def test_error_is_logged_if_the_entering_task_ends_first(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
@@ -470,6 +600,28 @@ def test_job_restarts_after_a_loss_or_error_but_not_after_returning(old_store: s
     run(old_store, main)
     assert fences == sorted(set(fences))
     assert len(fences) == 4
+
+
+def test_job_restarts_after_a_loss_that_follows_a_handled_task_group_error(old_store: str) -> None:
+    fences: list[int] = []
+
+    async def work(term: AsyncTerm) -> None:
+        await handle_a_task_group_error()
+        fences.append(term.fence)
+        if len(fences) < 3:
+            request_handover(old_store)
+        await wait_forever()
+
+    async def main() -> None:
+        task = asyncio.create_task(work_while_leading("billing", work, store=old_store, lease_ttl=TTL))
+        while len(fences) < 3 and not task.done():
+            await asyncio.sleep(0.01)
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    run(old_store, main)
+    assert len(fences) == 3
 
 
 def test_job_that_is_not_a_coroutine_function_is_rejected() -> None:
