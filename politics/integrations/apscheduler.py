@@ -47,8 +47,11 @@ from election.durations import Duration
 from election.record import Record, State
 from election.retries import LogThrottle
 from election.rules import View
+from election.term import Note
+from politics.integrations.health import SERVER_RESTART_SECONDS, IntegrationHealth
 from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
+from politics.runtime.error_text import summarize
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
 
@@ -137,7 +140,9 @@ class LeaderJobs:
         self._leader_loop = self._make_leader_loop()
         self._clock = SystemClock()
         self._log_throttle = LogThrottle(log, self._clock)
+        self._health = self._make_health()  # replaced for each term
         self._submitted_ms = 0  # the latest run time submitted here or, according to the record, by another leader
+        self._written_ms = 0  # the value of `_submitted_ms` that was last put in the term's metadata
         self._query_started_at = math.inf  # start of the job store query in progress; infinite if there is none
         self._term: LeaseTerm | None = None
         """The term in which jobs may be submitted, if any."""
@@ -168,6 +173,9 @@ class LeaderJobs:
     def _make_leader_loop(self) -> LeaderLoop:
         return LeaderLoop(self._name, self._lead, grace=self._grace, plan=self._plan, **self._options)
 
+    def _make_health(self) -> IntegrationHealth:
+        return IntegrationHealth(self._leader_loop.streak, self._clock, critical_after=SERVER_RESTART_SECONDS)
+
     # The methods below run on the scheduler's threads.
 
     def _process_jobs_if_leading(self) -> float | None:
@@ -191,33 +199,54 @@ class LeaderJobs:
                 store.get_next_run_time()
             if self._term is not term or not term.valid:  # the term may have ended during a slow probe
                 return None
-            with self._guarding_due_jobs(stores, term), self._excusing_first_election():
+            with self._guarding_due_jobs(stores, term) as logged_errors, self._excusing_first_election():
                 wait: float | None = self._process()
         except Exception as exc:  # noqa: BLE001 - otherwise the scheduler thread dies while we keep the lease
-            if self._scheduler.running and self._log_throttle.due("job store"):
-                why = str(exc).partition("\n")[0]
-                log.warning("%s: not starting jobs while a job store is failing: %s", self._name, why)
+            if self._scheduler.running:
+                self._record_job_store_error(exc)
+                self._log_job_store_error(exc)
             return POLL_SECONDS
         finally:
             self._query_started_at = math.inf
+        if logged_errors:
+            self._record_job_store_error(logged_errors[0])
+        else:
+            self._health.idle()
         if self._log_throttle.clear():
             log.warning("%s: the job store is reachable again", self._name)
         if not shared:
             return wait
         return POLL_SECONDS if wait is None else min(wait, POLL_SECONDS)
 
+    def _log_job_store_error(self, error: Exception) -> None:
+        if self._log_throttle.due("job store"):
+            why = str(error).partition("\n")[0]
+            log.warning("%s: not starting jobs while a job store is failing: %s", self._name, why)
+
+    def _record_job_store_error(self, error: Exception) -> None:
+        self._health.blocked(f"a job store is failing: {summarize(error)}")
+
     @contextlib.contextmanager
-    def _guarding_due_jobs(self, stores: Iterable[Any], term: LeaseTerm) -> Iterator[None]:
-        """Make `stores` stop yielding due jobs once `term` is abandoned, because the next leader runs those jobs."""
+    def _guarding_due_jobs(self, stores: Iterable[Any], term: LeaseTerm) -> Iterator[list[Exception]]:
+        """Make `stores` stop yielding due jobs once `term` is abandoned, because the next leader runs those jobs.
+
+        The list receives the errors of `get_due_jobs`, which APScheduler only logs.
+        """
+        errors = list[Exception]()
 
         def guarded(get_due_jobs: Callable[[datetime], Iterable[Any]], now: datetime) -> Iterator[Any]:
-            return itertools.takewhile(lambda _job: self._abandoned is not term, get_due_jobs(now))
+            try:
+                due_jobs = get_due_jobs(now)
+            except Exception as exc:
+                errors.append(exc)
+                raise
+            return itertools.takewhile(lambda _job: self._abandoned is not term, due_jobs)
 
         with contextlib.ExitStack() as stack:
             for store in stores:
                 stack.callback(setattr, store, "get_due_jobs", store.get_due_jobs)
                 store.get_due_jobs = functools.partial(guarded, store.get_due_jobs)
-            yield
+            yield errors
 
     @contextlib.contextmanager
     def _excusing_first_election(self) -> Iterator[None]:
@@ -299,7 +328,7 @@ class LeaderJobs:
 
     # The methods below run on the `LeaderLoop` thread.
 
-    def _plan(self, view: View) -> dict[str, int]:
+    def _plan(self, view: View) -> Note:
         """Read the submitted time from the lease record, and return the metadata for our takeover."""
         self._first_election.see(view.record)
         self._another_leads = view.record is not None and view.record.state is State.HELD
@@ -308,31 +337,42 @@ class LeaderJobs:
         submitted = view.record.note.get(SUBMITTED_MS) if view.record else None
         if type(submitted) is int and self._submitted_ms < submitted < wall_ms() + FAR_AHEAD_MS:
             self._submitted_ms = submitted
+        self._written_ms = self._submitted_ms
         return self._metadata()
 
-    def _metadata(self) -> dict[str, int]:
-        return {SUBMITTED_MS: self._submitted_ms}
+    def _metadata(self) -> Note:
+        return self._leader_loop.streak.around({SUBMITTED_MS: self._submitted_ms})
 
     def _lead(self, term: LeaseTerm) -> None:
         self._another_leads = False
+        self._health = self._make_health()
         unsubscribe = term.lost.subscribe(self._wakeup.set)
         try:
             # 1. Skip what earlier leaders have submitted.
             if not self._wait_for_scheduler():  # still blocked since an earlier term
+                self._record_hung_job_store()
                 return
             self._skip_submitted_runs()
             self._first_election.win(datetime.now(UTC))
 
-            # 2. Let the scheduler submit jobs, which it does only while `_term` is set.
-            self._term = term
-            self._scheduler.wakeup()
-            self._record_submissions(term)
+            while True:
+                # 2. Let the scheduler submit jobs, which it does only while `_term` is set.
+                self._term = term
+                self._scheduler.wakeup()
+                self._record_submissions(term)
 
-            # 3. Stop it, and wait for its jobs. If it is blocked, `_abandoned` keeps it from submitting later.
-            self._term = None
-            if not self._wait_for_scheduler():
-                self._abandoned = term
-            self._wait_for_jobs(term)
+                # 3. Stop it, and wait for its jobs. If it is blocked, `_abandoned` keeps it from submitting later.
+                self._term = None
+                if not self._wait_for_scheduler():
+                    self._abandoned = term
+                has_recovered = self._wait_for_jobs_or_recovery(term)
+                self._write_submitted_time(term)
+                if not has_recovered:
+                    break
+
+                # 4. A job has kept us from handing over, and may never end. Nobody else has led, so carry on.
+                self._abandoned = None
+                log.warning("%s: starting jobs again", self._name)
         finally:
             self._term = None
             unsubscribe()
@@ -383,10 +423,10 @@ class LeaderJobs:
     def _record_submissions(self, term: LeaseTerm) -> None:
         """Write each submitted time to the record, until the term ends or only a third of the lease is left."""
         margin = self._leader_loop.policy.ttl / 3
-        written = self._submitted_ms
-        while True:
+        while not term.lost.is_set():
             remaining = term.remaining() - margin
-            if remaining <= 0 or term.lost.is_set():
+            if remaining <= 0:
+                log.warning("%s: not starting jobs until the lease has been renewed", self._name)
                 return
             self._wakeup.wait(min(remaining, JOB_STORE_TIMEOUT_SECONDS))
             self._wakeup.clear()
@@ -394,24 +434,34 @@ class LeaderJobs:
                 log.error(
                     "%s: a job store has not responded for %g s: resigning", self._name, JOB_STORE_TIMEOUT_SECONDS
                 )
+                self._record_hung_job_store()
                 return
-            if written != self._submitted_ms:
-                written = self._submitted_ms
-                with contextlib.suppress(LeadershipLost, StoreUnavailable):  # the next renewal writes it
-                    term.proclaim(self._metadata())
+            if self._written_ms != self._submitted_ms:
+                self._write_submitted_time(term)
 
-    def _wait_for_jobs(self, term: LeaseTerm) -> None:
-        """Keep the lease until the jobs started under it have finished."""
+    def _write_submitted_time(self, term: LeaseTerm) -> None:
+        self._written_ms = self._submitted_ms
+        with contextlib.suppress(LeadershipLost, StoreUnavailable):  # the next renewal writes it
+            term.proclaim(self._metadata())
+
+    def _record_hung_job_store(self) -> None:
+        self._leader_loop.streak.fail(f"a job store has not responded for {JOB_STORE_TIMEOUT_SECONDS:g} s")
+
+    def _wait_for_jobs_or_recovery(self, term: LeaseTerm) -> bool:
+        """Keep the lease until the jobs started under it have finished. Return True if more may start before that."""
         while busy := self._running():
             if not term.valid:
                 log.error(
                     "%s: the lease has expired while these jobs are still running: %s", self._name, ", ".join(busy)
                 )
-                return
+                return False
+            is_renewed = term.remaining() > self._leader_loop.policy.ttl / 2
+            is_scheduler_blocked = self._query_started_at < math.inf
+            if is_renewed and not is_scheduler_blocked and not term.lost.is_set():
+                return True
             self._wakeup.wait(min(0.25, term.remaining()))
             self._wakeup.clear()
-        with contextlib.suppress(LeadershipLost, StoreUnavailable):
-            term.proclaim(self._metadata())
+        return False
 
     def _running(self) -> list[str]:
         """Return the ids of the running jobs."""
@@ -429,9 +479,9 @@ def run_on_leader(
     """Make `scheduler` run jobs only while this process leads. Call it in every process, before `scheduler.start()`.
 
     Before a handover, the scheduler stops submitting jobs and waits for the running ones. If the lease cannot be
-    renewed, it stops submitting while a third of the lease is left. A job that runs longer than that outlives the
-    lease, which is logged as an error, so long jobs should regularly call `lead.check()` on the returned object.
-    `scheduler.shutdown()` releases the lease.
+    renewed, it stops submitting while a third of the lease is left, and resumes after a renewal. Without one, a job
+    that runs longer than that outlives the lease, which is logged as an error, so long jobs should regularly call
+    `lead.check()` on the returned object. `scheduler.shutdown()` releases the lease.
 
     A run that falls between two leaders is a misfire. If the job's `misfire_grace_time` (1 s by default) is longer than
     the lease, missed runs are caught up: each of them, or one in total with `coalesce`. A run that an earlier leader
@@ -441,8 +491,8 @@ def run_on_leader(
     A job that is added after `scheduler.start()` needs a shared job store. A standby logs a warning if it has none.
 
     A job can also run twice if the job store fails to record the run, or if a process that shares the job store starts
-    at that moment. No jobs start while a job store is failing. If it hangs, another process takes over after 30 to 90
-    s.
+    at that moment. No jobs start while a job store is failing, which `politics status --check` reports after five
+    seconds. If it hangs, another process takes over after 30 to 90 s.
 
     If a leader's clock was ahead, its successor runs no in-memory jobs until that time, and logs gaps of over a minute.
     Use a new lease name to reset this.
