@@ -36,7 +36,6 @@ from politics.integrations.amqp_connection import (
     URL_ERRORS,
     Heartbeats,
     closing,
-    drain_pending,
     establish,
     fail_over,
     is_ambiguous,
@@ -45,7 +44,8 @@ from politics.integrations.amqp_connection import (
     shown_url,
 )
 from politics.integrations.amqp_retry import MessageRetrier, queue_of
-from politics.integrations.amqp_url import PASSWORD_HINT, split_urls, tls_arguments, without_tls_options
+from politics.integrations.amqp_subscriptions import Subscriptions
+from politics.integrations.amqp_url import OPTIONS_HINT, PASSWORD_HINT, split_urls, tls_arguments, without_tls_options
 from politics.integrations.health import IntegrationHealth
 from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
@@ -71,13 +71,15 @@ ERROR_HINTS = {
     "Queue.declare: (403)": "if the queue already exists, pass a Queue with no_declare=True",
     # The option comes last, because `politics status` shows only the first and last 47 characters of an error.
     "certificate is not valid for": "use a name that the certificate has, or add ?ssl_check_hostname=false",
+    "certificate has expired": "renew the expired certificate",
+    "certificate is not yet valid": "not yet valid: check this host's clock",
     "certificate verify failed": "for a private CA, add ?ssl_ca_certs=FILE",
     "No such file or directory": "check the files in the URL's ssl_ options",
 }
 """Fragment of an error -> how to fix it. The first match counts."""
 MALFORMED_URL_HINT = (
     "must be a URL such as amqp://user:password@host:port/vhost. "
-    f"Check its scheme, port and options, and {PASSWORD_HINT}"
+    f"Check its scheme, port and options, and {PASSWORD_HINT}. {OPTIONS_HINT}"
 )
 
 COPIED_PROPERTIES = ("message_id", "correlation_id", "reply_to", "type", "app_id", "timestamp", "priority")
@@ -292,41 +294,33 @@ class ElectedConsumer(Daemon):
 
     def _politics_consume(self, term: LeaseTerm, retrier: MessageRetrier) -> None:
         """Consume on one connection until `term.lost` is set. Connection errors propagate."""
-        inbox = deque[Message]()
         connection = establish(self._politics_broker)
         with closing(connection), Heartbeats(connection, term, self._politics_heartbeat / 3) as heartbeats:
-            channel = connection.channel()
+            subscriptions = Subscriptions(connection)
 
-            def subscribe(queue: Queue, prefetch: int) -> None:
-                channel.basic_qos(prefetch_size=0, prefetch_count=prefetch, a_global=False)
-                channel.basic_consume(
-                    queue.name,
-                    consumer_tag=queue.name,
-                    exclusive=not _has_single_active_consumer(queue),
-                    callback=lambda raw: inbox.append(channel.message_to_python(raw)),
-                )
-
-            def take() -> Message | None:
+            def take(*, cancel_if_new: bool = False) -> Message | None:
                 """Handle and return the next message, or return None if none arrives soon or the term is lost."""
-                if not self._politics_receive(connection, inbox) or term.lost.is_set():
+                if not self._politics_receive(connection, subscriptions.inbox) or term.lost.is_set():
                     return None
-                message = inbox.popleft()
-                self._politics_handle(message, retrier, heartbeats)
+                message = subscriptions.inbox.popleft()
+                self._politics_handle(message, retrier, heartbeats, subscriptions, cancel_if_new=cancel_if_new)
                 return message
 
             for queue in self._politics_queues:
-                queue(channel).declare()
+                queue(subscriptions.channel).declare()
             if self._politics_log_throttle.clear():
                 log.warning("%s: consuming again", self.group)
             # A quorum queue drops a message after 20 deliveries. If one message keeps crashing this process, those
             # prefetched with it would be counted too, so handle redeliveries one at a time.
             if self._politics_prefetch > 1 or len(self._politics_queues) > 1:
                 for queue in filter(_counts_deliveries, self._politics_queues):
-                    subscribe(queue, 1)
-                    _take_redeliveries(queue, take)
-                    channel.basic_cancel(queue.name)
+                    subscriptions.add(queue.name, 1, exclusive=False)
+                    _take_redeliveries(queue, functools.partial(take, cancel_if_new=True))
+                    if term.lost.is_set():
+                        return
+                    subscriptions.cancel(queue.name)
             for queue in self._politics_queues:
-                subscribe(queue, self._politics_prefetch)
+                subscriptions.add(queue.name, self._politics_prefetch, exclusive=not _has_single_active_consumer(queue))
             while not term.lost.is_set():
                 take()
 
@@ -341,23 +335,36 @@ class ElectedConsumer(Daemon):
             self._politics_health.idle()
         return bool(inbox)
 
-    def _politics_handle(self, message: Message, retrier: MessageRetrier, heartbeats: Heartbeats) -> None:
+    def _politics_handle(
+        self,
+        message: Message,
+        retrier: MessageRetrier,
+        heartbeats: Heartbeats,
+        subscriptions: Subscriptions,
+        *,
+        cancel_if_new: bool,
+    ) -> None:
         """Run the handler with retries, then acknowledge the message.
 
         It is not acknowledged here if the handler has already acknowledged, rejected or requeued it. Nor is it if the
         term ends before it succeeds: RabbitMQ then requeues it when the connection closes.
+
+        With `cancel_if_new`, a message that is no redelivery ends its subscription just before it is acknowledged.
+        Afterwards the next message would be on its way, and RabbitMQ would requeue that behind later ones.
         """
         try:
             with heartbeats.in_background():
                 needs_ack = retrier.handle(message)
         finally:
             self._politics_last_contact = self._politics_clock.now()
-        # If RabbitMQ has closed the channel, this raises, and the retrier keeps its progress for the redelivery.
-        drain_pending(message.channel.connection)
+        subscriptions.check_channel()  # if this raises, the retrier keeps its progress for the redelivery
         if needs_ack:
+            if cancel_if_new and not message.delivery_info["redelivered"]:
+                subscriptions.cancel(queue_of(message))
             message.ack()
         if message.acknowledged:  # by us or by the handler; kombu also sets this for `reject` and `requeue`
             retrier.forget(message)
+        subscriptions.check_not_canceled()
 
     def _politics_dead_letter(self, term: LeaseTerm, message: Message, failure: Exception) -> None:
         """Copy a message to `<queue>.failed` and wait for RabbitMQ's confirmation.

@@ -20,12 +20,12 @@ URL_ERRORS = (ValueError, KeyError, TypeError, ImportError, AttributeError)
 def establish(broker: Any) -> Any:
     """Open a connection to the URL in use. Raises `ConnectionError` if its host name or a TLS option is invalid."""
     transport = broker.transport  # for amqps://, this turns `broker.ssl` on
-    host = broker.hostname
+    host = broker.hostname or "localhost"  # kombu's default
     tls = broker.ssl
     is_set_by_application = isinstance(tls, dict)  # in a transport class of its own
     if tls and not is_set_by_application:
         try:
-            broker.ssl = tls_arguments(_urls(broker)[0], host or "localhost")
+            broker.ssl = tls_arguments(_urls(broker)[0], host)
         except ValueError as exc:
             raise ConnectionError(str(exc)) from None
     try:
@@ -77,6 +77,11 @@ def mask_url_parts(broker: Any, text: str) -> str:
 
 def _urls(broker: Any) -> list[str]:
     return broker.alt or [""]
+
+
+def is_connected(channel: Any) -> bool:
+    """Return whether a channel's connection is open, as far as py-amqp has noticed."""
+    return bool(channel.connection and channel.connection.connected)
 
 
 def drain_pending(connection: Any) -> None:

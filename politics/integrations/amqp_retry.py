@@ -16,6 +16,7 @@ from tenacity import RetryCallState, retry_if_exception
 from election import LeadershipLost, LeaseTerm
 from election.clock import Clock
 from election.retries import retrying
+from politics.integrations.amqp_connection import is_connected
 from politics.integrations.health import IntegrationHealth
 from politics.runtime.error_text import summarize
 from politics.runtime.validation import describe_unrun_result
@@ -94,7 +95,8 @@ class MessageRetrier:
         """Call the handler until it succeeds. If it runs out of attempts, dead-letter the message.
 
         Either way, `progress.finished` is then set, so that the consumer acknowledges the message. It is not set if the
-        handler has acknowledged, rejected or requeued the message itself, or if the term ends during the retries.
+        handler has acknowledged, rejected or requeued the message itself, or if the term or the connection ends during
+        the retries.
         """
         term = self._term
 
@@ -104,7 +106,7 @@ class MessageRetrier:
 
         def count_failure_and_check_stop(_state: RetryCallState) -> bool:
             progress.failures += 1  # tenacity calls this once after each failure
-            return cannot_retry() or progress.failures == self._attempts
+            return cannot_retry() or not self._has_attempts_left(progress) or not is_connected(message.channel)
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
@@ -136,7 +138,11 @@ class MessageRetrier:
                 if message.acknowledged:
                     self._health.gave_up(summarize(exc))
                 return
-            self._dead_letter(message, exc)  # the attempts are used up
+            if self._has_attempts_left(progress):  # so the connection has closed, and the handler may need it
+                text = "%s: a message from %s failed (attempt %d): retrying on a new connection"
+                log.exception(text, self._group, queue_of(message), progress.failures)
+                return
+            self._dead_letter(message, exc)
             self._health.gave_up(f"a message was dead-lettered: {summarize(exc)}")
 
         # The message has now been handled or dead-lettered.
@@ -144,6 +150,9 @@ class MessageRetrier:
             log.error("%s: the lease expired before a message was done: it may be handled twice", self._group)
         needs_our_ack = not message.acknowledged
         progress.finished = needs_our_ack
+
+    def _has_attempts_left(self, progress: MessageProgress) -> bool:
+        return self._attempts is None or progress.failures < self._attempts
 
     def _perform(self, message: Any) -> None:
         problem = describe_unrun_result(self._work(message, self._term))

@@ -17,6 +17,10 @@ PASSWORD_HINT = f"{UNESCAPED_PASSWORD_HINT}, and %3B for ;"
 FILE_OPTIONS = {"ssl_ca_certs": "ca_certs", "ssl_certfile": "certfile", "ssl_keyfile": "keyfile"}
 """URL option -> py-amqp's argument."""
 TLS_OPTIONS = (*FILE_OPTIONS, "ssl_cert_reqs", "ssl_check_hostname")
+OPTIONS_HINT = (
+    "The supported options are heartbeat, login_method, ssl, ssl_ca_certs, ssl_certfile, ssl_keyfile, "
+    f"ssl_check_hostname and ssl_cert_reqs ({', '.join(REDIS_MODES)})"
+)
 FALSE_WORDS = (*FALSE, "f", "n")
 """What redis-py reads as false. Any other value is true."""
 
@@ -30,7 +34,8 @@ def split_urls(broker: str | Iterable[str] | None) -> list[str]:
     if not broker:
         return [""]  # kombu's default is localhost
     first, *others = [broker] if isinstance(broker, str) else broker
-    return [*first.split(";"), *others]
+    urls = [url.strip() for url in (*first.split(";"), *others) if url]
+    return [url for url in urls if url] or [""]
 
 
 def tls_options(url: str) -> dict[str, str]:

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kombu import Exchange, Queue
+from amqp import NotFound
+from kombu import Exchange, Producer, Queue
 
 from election import BadPolicy, BadStoreURL, LeadershipLost, LeaseTerm
 from election.cell import read_record
@@ -307,6 +308,92 @@ def test_consumer_reconnects_after_an_outage(
     assert len(warnings) == 2
     assert "guest:**@" in warnings[0]
     assert warnings[1] == f"{queue}: consuming again"
+
+
+def publish_on_its_channel(message: Any, exchange: str = "") -> None:
+    Producer(message.channel).publish("shipped", exchange=exchange, routing_key="nobody")
+
+
+@pytest.mark.parametrize(
+    ("use_channel", "attempts", "seen"),
+    [
+        (publish_on_its_channel, None, ["cut", "cut", "next"]),
+        (publish_on_its_channel, 1, ["cut", "next"]),
+        (lambda message: message.reject(), None, ["cut", "cut", "next"]),
+    ],
+)
+def test_consumer_reconnects_if_its_connection_closes_during_a_handler(
+    rabbitmq: RabbitMQ, queue: str, old_store: str, use_channel: Any, attempts: int | None, seen: list[str]
+) -> None:
+    publish(rabbitmq, queue, "cut", "next")
+
+    def work(message: Any, _term: object) -> None:
+        if len(handler.seen) == 1:
+            proxy.cut()
+            until(lambda: not message.channel.connection.connected, "a heartbeat to fail")
+        use_channel(message)
+
+    handler = RecordingHandler(work)
+    with Proxy(rabbitmq.port) as proxy:
+        url = rabbitmq.url.replace(str(rabbitmq.port), str(proxy.port))
+        with ElectedConsumer(url, queue, handler, attempts=attempts, store=old_store, lease_ttl=LONG_TTL):
+            until(lambda: "next" in handler.seen)
+    assert handler.seen == seen
+    if attempts:
+        assert size(rabbitmq, f"{queue}.failed") == 1
+
+
+def test_consumer_subscribes_again_if_its_handler_receives_the_cancellation(
+    rabbitmq: RabbitMQ, queue: str, old_store: str
+) -> None:
+    publish(rabbitmq, queue, "first")
+
+    def work(message: Any, _term: object) -> None:
+        if len(handler.seen) == 1:
+            with rabbitmq.connection() as connection:
+                connection.default_channel.queue_delete(queue)
+            publish(rabbitmq, queue, "next")
+            while True:  # until it raises `ConsumerCancelled`
+                publish_on_its_channel(message)
+
+    handler = RecordingHandler(work)
+    with ElectedConsumer(rabbitmq.url, queue, handler, store=old_store, lease_ttl=LONG_TTL):
+        until(lambda: "next" in handler.seen)
+    assert handler.seen == ["first", "first", "next"]
+
+
+@pytest.mark.parametrize("acknowledges", [True, False])
+def test_consumer_subscribes_again_if_its_handler_receives_a_channel_error(
+    rabbitmq: RabbitMQ, queue: str, old_store: str, acknowledges: bool
+) -> None:
+    publish(rabbitmq, queue, "first", "next")
+
+    def work(message: Any, _term: object) -> None:
+        if acknowledges:
+            message.ack()
+        with contextlib.suppress(NotFound):
+            publish_on_its_channel(message, exchange="missing")
+
+    handler = RecordingHandler(work)
+    with ElectedConsumer(rabbitmq.url, queue, handler, store=old_store, lease_ttl=LONG_TTL):
+        until(lambda: "next" in handler.seen)
+    assert handler.seen == ["first", "next"]
+
+
+@pytest.mark.parametrize(("count", "prefetch"), [(1, 3), (2, 1), (2, 3)])
+def test_quorum_queues_are_handled_in_order(rabbitmq: RabbitMQ, old_store: str, count: int, prefetch: int) -> None:
+    arguments = {"x-queue-type": "quorum", "x-single-active-consumer": True}
+    queues = [Queue(next(_names), queue_arguments=arguments) for _ in range(count)]
+    with rabbitmq.connection() as connection:
+        for queue, number in itertools.product(queues, range(8)):
+            connection.Producer().publish([queue.name, number], routing_key=queue.name, declare=[queue])
+    handler = RecordingHandler()
+    with ElectedConsumer(rabbitmq.url, queues, handler, prefetch=prefetch, store=old_store):
+        until(lambda: len(handler.seen) >= 8 * count)
+    for queue in queues:
+        assert [number for name, number in handler.seen if name == queue.name] == list(range(8))
+        assert size(rabbitmq, queue.name) == 0
+    assert not any(handler.again)
 
 
 def test_subclass_consumes_a_quorum_queue_alongside_another_worker(rabbitmq: RabbitMQ, old_store: str) -> None:

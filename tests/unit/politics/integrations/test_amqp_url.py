@@ -4,6 +4,7 @@ import contextlib
 import pickle
 import socket
 import ssl
+import subprocess
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +14,7 @@ import pytest
 
 from election import BadPolicy
 from politics.integrations.amqp import ElectedConsumer
-from politics.integrations.amqp_url import PASSWORD_HINT
+from politics.integrations.amqp_url import PASSWORD_HINT, TLS_OPTIONS
 from tests.support.certificates import make_certificates
 from tests.support.logs import logs_warning
 from tests.support.waiting import DEADLINE, until
@@ -171,6 +172,52 @@ def test_options_survive_pickling(listener: Listener, tmp_path: Path) -> None:
 def test_refusal_is_logged_although_another_host_is_down(listener: Listener, caplog: pytest.LogCaptureFixture) -> None:
     listener.outcomes(consumer_of(f"amqps://unknown;amqps://other.example.com:{listener.port}"), 2)
     assert "?ssl_check_hostname=false" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "urls",
+    [
+        "amqp://:{0}",
+        "amqp://mq.example.com:{0};amqp://",
+        " amqp://mq.example.com:{0} ; amqp://mq2.example.com:{0}\n",
+    ],
+)
+def test_consumer_keeps_reconnecting_without_a_host_or_with_spaces(
+    listener: Listener, caplog: pytest.LogCaptureFixture, urls: str
+) -> None:
+    assert listener.outcomes(consumer_of(urls.format(listener.port)), 3) == [CLEAR_TEXT] * 3
+    assert "TypeError" not in caplog.text
+
+
+@pytest.mark.usefixtures("_trusted")
+@pytest.mark.parametrize(
+    "join", ["; ".join, lambda urls: "; ".join(urls) + "; ", lambda urls: [f" {u} " for u in urls]]
+)
+def test_spaces_around_a_url_do_not_change_its_host(listener: Listener, join: Any) -> None:
+    hosts = ["mq.example.com", "mq2.example.com"]
+    listener.outcomes(consumer_of(join([f"amqps://{host}:{listener.port}" for host in hosts])), 4)
+    assert listener.names == 2 * hosts
+
+
+def test_expired_certificate_is_not_blamed_on_the_ca(
+    listener: Listener, certificates: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    expired = tmp_path / "expired.pem"
+    sign = "openssl x509 -req -in server.csr -CA ca.pem -CAkey ca.key -extfile names -set_serial 2 -days -1 -out"
+    subprocess.run([*sign.split(), expired], cwd=certificates, check=True, capture_output=True, timeout=DEADLINE)
+    listener.context.load_cert_chain(expired, certificates / "server.key")
+    url = f"amqps://mq.example.com:{listener.port}?ssl_ca_certs={certificates}/ca.pem"
+    assert listener.outcomes(consumer_of(url), 2) == [REFUSAL, REFUSAL]
+    assert "renew" in caplog.text
+    assert "private CA" not in caplog.text
+
+
+@pytest.mark.parametrize("option", [f"{SECRET}=ca.pem", f"cacertfile={SECRET}", f"ssl_cert_reqs={SECRET}"])
+def test_rejected_option_gets_the_supported_ones(option: str) -> None:
+    with pytest.raises(BadPolicy, match=r"heartbeat.*required") as caught:
+        consumer_of(f"amqps://mq.example.com/shop?{option}")
+    assert all(name in str(caught.value) for name in TLS_OPTIONS)
+    assert SECRET not in "".join(traceback.format_exception(caught.value))
 
 
 @pytest.mark.parametrize(
