@@ -1,7 +1,7 @@
 """Reads and writes the cell of one lease: the key in the store that holds its record.
 
 `LeaseCell` builds every record that a candidate writes. The module-level functions are for operators and observers:
-they read a record, issue orders, ask the leader to resign and replace an unreadable record.
+they read a record, issue orders, ask the leader to resign, refresh an idle record and replace an unreadable one.
 
 docs/design.md describes the states of a cell, and docs/proof.md the rules for changing them.
 """
@@ -316,6 +316,19 @@ def ask_to_resign(register: Register, name: str, *, clock: Clock | None = None) 
         return replace(record, asked=True)
 
     return _rewrite(register, name, ask, clock)
+
+
+def refresh_record(register: Register, name: str, record: Record, version: Any) -> None:
+    """Write the open `record` again with the current time, if the cell still has `version`, so that it does not expire.
+
+    Only `at_ms` changes, which no election rule reads. The lease stays free, and keeps its fencing token.
+
+    Raises:
+        StoreUnavailable: the store is unreachable. The write may have landed, or may land later.
+    """
+    assert record.state is State.OPEN
+    with contextlib.suppress(BadPolicy):  # another writer has filled the record to the last byte
+        register.swap(name, replace(record, at_ms=wall_ms()).encode(), version)
 
 
 def _rewrite(

@@ -61,6 +61,9 @@ class QuorumRegister(BatchRegister):
     A version identifies one proposal that a majority has accepted (see `rules.Version`).
     """
 
+    expires_cells = True
+    """As in `MemcachedRegister`."""
+
     def __init__(self, addresses: Sequence[tuple[str, int]], timeout: float) -> None:
         self.addresses = sorted(addresses)
         self.timeout = timeout
