@@ -545,3 +545,12 @@ def test_tick_is_rerun_only_if_it_was_interrupted_after_the_resume(released: int
 def test_retry_runs_only_if_it_is_due_after_the_resume(due: int, runs: bool) -> None:
     turn = next_turn(Tick(T, FAILED, attempts=Attempts(retry_ms=due)), RULES, at(0.9), resumed=at(0.5))
     assert (turn.run, turn.tick.attempts.retry_ms) == (runs, 0)
+
+
+@pytest.mark.parametrize("attempts", [Attempts(retries=1), Attempts(errors=1)], ids=["Retry", "retry"])
+def test_tick_that_fires_during_a_retry_counts_as_missed(attempts: Attempts) -> None:
+    rules = replace(RULES, catch_up="all")
+    turn = ended(Tick(T, attempts=attempts), RAN, rules, at(0.8), at(1.2))
+    assert skips(turn) == []
+    following = next_turn(turn.tick, rules, at(1.2))
+    assert (following.run, following.tick.at) == (True, at(1))
