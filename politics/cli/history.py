@@ -180,8 +180,9 @@ def one_screen(lines: list[Text]) -> list[Text]:
 def _note(run: RunRecord, removed: dict[str, str]) -> str:
     """Return the line below a run, with what the `removed` cells say that its other cells do not."""
     is_late = run.tick is not None and abs(run.started - run.tick) >= ON_TIME
+    has_milliseconds = run.tick is not None and run.tick.microsecond > 0  # as the tick of a triggered run does
     # The start time implies the tick of a punctual run. The tick of an unsuccessful one is needed to trigger it again.
-    needs_tick = is_late or run.outcome != DONE
+    needs_tick = is_late or has_milliseconds or run.outcome != DONE
     titles = ("tick", "attempt") if needs_tick else ("attempt",)
     labels = [f"{title} {removed[title]}" for title in titles if removed.get(title)]
     return ": ".join(filter(None, [", ".join(labels), removed.get("error")]))
@@ -198,11 +199,16 @@ def _cells(run: RunRecord, scheduler: str | None) -> dict[str, str]:
         "outcome": outcome_label(run) + count,
         "duration": "" if run.outcome == SKIPPED else format_run_time(run.seconds),
         "host": run.host,
-        "tick": f"{run.tick:%Y-%m-%dT%H:%M:%SZ}" if run.tick else "",  # as `politics trigger --tick` takes it
+        "tick": _format_tick(run.tick) if run.tick else "",
         "iteration": "" if run.tick or run.iteration is None else str(run.iteration),
         "attempt": str(run.attempt) if run.attempt > 1 else "",
         "error": run.error or "",
     }
+
+
+def _format_tick(tick: datetime) -> str:
+    """Format a tick exactly, so that `politics trigger --tick` repeats the same one."""
+    return tick.isoformat().replace("+00:00", "Z")
 
 
 def _format_time(moment: datetime) -> str:

@@ -12,6 +12,8 @@ import pytest
 from election import Lock, open_register
 from election.record import Record, State
 from politics import run_history
+from politics.cli.schedules import parse_instant
+from politics.worker.cron.schedule import to_datetime
 from politics.worker.history.runs import encode_runs, history_key
 from tests.released import run_released
 from tests.support.commands import politics
@@ -90,6 +92,16 @@ def test_history_is_hidden_from_the_last_release_and_removed_with_an_old_lock(ol
     assert len(history("report", old_store)) == 1
     assert politics("forget", "--unused-for", "30d", "--yes", "--store", old_store).status == 0
     assert history("report", old_store) == []
+
+
+@pytest.mark.parametrize("tick", [1_798_290_798_000, 1_798_290_798_001, 1_798_290_798_123])
+def test_printed_tick_names_the_same_tick_for_trigger(tmp_path, tick):
+    store = f"sqlite:///{tmp_path}/store.db"
+    failed = run(tick / 1000, "failed", iteration=tick, tick=to_datetime(tick))
+    with contextlib.closing(open_register(store)) as register:
+        register.swap(history_key("bill"), encode_runs([failed]), None)
+    printed = politics("history", "bill", "--store", store).out.split()[-1]
+    assert parse_instant(printed, "--tick") == tick
 
 
 def test_options_select_runs(tmp_path):
