@@ -6,9 +6,10 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from election import LeaseTerm
+from election.runtime.callables import innermost, layers_of
 from politics.runtime import inside_run
 from politics.runtime.protocols import TermT, WorkTerm
-from politics.runtime.validation import is_async
+from politics.runtime.validation import WithoutTerm, is_async
 
 
 def preload_asyncio(work: object) -> None:
@@ -37,14 +38,24 @@ def awaiting_result(call: Callable[[TermT], object], *, stays: bool = False) -> 
         if is_future or isinstance(result, LeaseTerm):
             return result
         while True:
-            result = _await(result, term, stays)
+            result = _await(result, term, stays, _defining_package(call))
             if not inspect.iscoroutine(result):  # an async wrapper may return the coroutine of the job
                 return result
 
     return run
 
 
-def _await(result: Awaitable[object], term: WorkTerm, stays: bool) -> object:
+def _defining_package(call: Callable[..., object]) -> str:
+    """Return the top-level package of the function inside a job's decorators, or "" if that is one of ours."""
+    job = innermost(call)
+    for layer in layers_of(call):
+        if isinstance(layer.function, WithoutTerm):
+            job = innermost(layer.function.job)
+    package = str(getattr(job, "__module__", "")).partition(".")[0]
+    return "" if package == "politics" else package
+
+
+def _await(result: Awaitable[object], term: WorkTerm, stays: bool, package: str) -> object:
     from politics.runtime.event_loop import as_blocking, run_in_own_loop  # only async jobs need asyncio
 
     async def adapt() -> object:
@@ -53,5 +64,5 @@ def _await(result: Awaitable[object], term: WorkTerm, stays: bool) -> object:
     coroutine: Coroutine[Any, Any, object] = result if inspect.iscoroutine(result) else adapt()
     if inside_run.is_run_process:
         return run_in_own_loop(coroutine, term)
-    run = as_blocking(lambda _term: coroutine, stays=stays)
+    run = as_blocking(lambda _term: coroutine, stays=stays, package=package)
     return run(term)

@@ -1,10 +1,12 @@
 """An async job is warned if it returns before a task has started, but not of tasks that it leaves on purpose."""
 
 import asyncio
+import importlib
+import sys
 
 import pytest
 
-from politics import Scheduler, ShardWorker
+from politics import Scheduler, ShardWorker, TokenWorker, exclusive
 from politics.runtime.event_loop import run_in_own_loop
 from politics.testing import FakeTerm
 
@@ -72,3 +74,56 @@ def test_tasks_of_a_shard_run_on_and_are_not_reported(fake_clock, own_log):
         fake_clock.advance(50)
         assert [task.done() for task in tasks] == [False, False]
     assert "TaskGroup" not in own_log.text
+
+
+INSTALLED_APPLICATION = """
+import asyncio
+
+import installed_client
+
+tasks = []
+
+
+async def without_term():
+    tasks.append(asyncio.create_task(asyncio.sleep(3600)))
+    tasks.append(installed_client.connect())
+    await asyncio.sleep(1)
+
+
+async def with_term(term):
+    await without_term()
+"""
+INSTALLED_CLIENT = """
+import asyncio
+
+
+def connect():
+    return asyncio.create_task(asyncio.sleep(3600))
+"""
+
+
+@pytest.fixture
+def installed(tmp_path, monkeypatch):
+    """An application and a client library, both installed as by pip."""
+    (tmp_path / "installed_shop-1.0.dist-info").mkdir()
+    (tmp_path / "installed_shop.py").write_text(INSTALLED_APPLICATION)
+    (tmp_path / "installed_client.py").write_text(INSTALLED_CLIENT)
+    monkeypatch.syspath_prepend(str(tmp_path))
+    yield importlib.import_module("installed_shop")
+    del sys.modules["installed_shop"], sys.modules["installed_client"]
+
+
+@pytest.mark.parametrize("name", ["with_term", "without_term"])
+@pytest.mark.parametrize("kind", ["scheduler", "worker"])
+def test_tasks_of_an_installed_job_end_with_its_run_despite_a_decorator(fake_clock, installed, kind, name):
+    job = exclusive("stock")(getattr(installed, name))
+    if kind == "scheduler":
+        jobs = Scheduler("shop")
+        jobs.cron(["@start", "@yearly"], name="mail")(job)
+        jobs.start()
+    else:
+        TokenWorker(group="mail", iteration_length=3600).start(job)
+    fake_clock.advance(20)
+    own, of_the_client = installed.tasks
+    assert own.cancelled()
+    assert not of_the_client.done()
