@@ -284,4 +284,4 @@ def feed(
             signature(reduce).bind(None)
     except TypeError as exc:
         raise BadPolicy(f"reduce must be callable as reduce(result): {exc}") from exc
-    return Feed(name, as_source(source), reduce, progress, attempts, options)
+    return Feed(name, as_source(source, name), reduce, progress, attempts, options)

@@ -72,7 +72,7 @@ class Items:
             work.begin()
             while item := work.consumer.take():
                 self._item = item
-                yield from_buffered(item.assignment.data or "null")
+                yield from_buffered(item.assignment.data)
                 self.done()
             if work.error:
                 raise work.error

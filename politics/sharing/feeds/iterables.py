@@ -10,7 +10,7 @@ import os
 import threading
 import zlib
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,10 +25,12 @@ log = logging.getLogger("politics")
 
 REPLAY_ITEMS = 2 * WINDOW_ITEMS
 """How many recent items of a one-shot iterator are kept for replay."""
+COMPARED_ITEMS = 2 * WINDOW_ITEMS
+"""How many items of two reads are compared. It is more than the workers can hold, and so remove between the reads."""
 
 
-def as_source(source: Any) -> Source:
-    """Convert the argument of `feed` to a `Source`.
+def as_source(source: Any, name: str = "a feed") -> Source:
+    """Convert the argument of `feed` to a `Source`. `name` is the feed's, for logs.
 
     Raises:
         TypeError: it is not iterable, or would not yield the same items in another process.
@@ -52,7 +54,7 @@ def as_source(source: Any) -> Source:
     if isinstance(source, Iterable):
         return IterableSource(lambda: source)
     if callable(source):
-        return IterableSource(source)
+        return FunctionSource(source, name)
     raise TypeError(f"source must be an iterable or a function that returns one, not {source!r}")
 
 
@@ -70,6 +72,8 @@ class Landmarks:
     """The number of items up to its end."""
     checksums: dict[int, int | None]
     """The checksums of the last finished, first unfinished and last read item, by index from 1. None if unknown."""
+    length: int | None = None
+    """See `CheckedPosition.length`."""
 
     @classmethod
     def between(cls, position: Any, newest: Any) -> Landmarks:
@@ -78,7 +82,7 @@ class Landmarks:
         read = int(newest)
         checksums = {done: getattr(position, "checksum", None), done + 1: getattr(position, "next_checksum", None)}
         checksums[read] = getattr(newest, "checksum", None)  # this may be the same item as one of those
-        return cls(done, read, checksums)
+        return cls(done, read, checksums, getattr(newest, "length", None))
 
     def moved_by(self, shift: int) -> tuple[CheckedPosition, CheckedPosition]:
         """Return the arguments of `Source.resumed` for the same items, `shift` places later in the source."""
@@ -166,6 +170,8 @@ class CountedSource(Source):
     """The number of the earliest item that `items` can still yield."""
     repeats = True
     """Whether `items` can restart from the beginning."""
+    length: int | None = None
+    """The `CheckedPosition.length` of the items that `items` has last returned."""
 
     @property
     def start(self) -> Any:
@@ -178,7 +184,8 @@ class CountedSource(Source):
 
     def begin(self, position: Any) -> SourceItems:
         """See `Source.begin`."""
-        return _with_positions(self.items(position or 0), position)
+        items = self.items(position or 0)
+        return _with_positions(items, position, self.length)
 
     def resumed(self, position: Any, newest: Any) -> SourceItems:
         """See `Source.resumed`.
@@ -197,12 +204,16 @@ class CountedSource(Source):
         remaining = self._remaining_if_unchanged(landmarks) if self.repeats else None
         if remaining is None:
             scan = self._scan(landmarks)
-            shift = _shift_of_unfinished(landmarks, scan)
+            shift = self._find_shift(landmarks, scan)
             if shift:
                 yield from self.resumed(*landmarks.moved_by(shift))
                 return
             remaining = scan.remaining
-        yield from _with_positions(remaining, position)
+        yield from _with_positions(remaining, position, self.length)
+
+    def _find_shift(self, landmarks: Landmarks, scan: Scan) -> int:
+        """Return how many places the range of unfinished items has moved. Raises like `resumed`."""
+        return _shift_of_unfinished(landmarks, scan)
 
     def _remaining_if_unchanged(self, landmarks: Landmarks) -> Iterator[Any] | None:
         """Return the items after the finished ones if every landmark is in its place, or else None.
@@ -249,14 +260,14 @@ class CountedSource(Source):
             return first_item((item, None) for item in self.items(0) if item_checksum(item) == checksum)
 
 
-def _with_positions(items: Iterable[Any], position: Any) -> SourceItems:
+def _with_positions(items: Iterable[Any], position: Any, length: int | None) -> SourceItems:
     """Pair each item that follows `position` with the position after it.
 
     A position's `next_checksum` is known only once the next item is read, so it is then filled in, in place.
     """
     before = position if isinstance(position, CheckedPosition) else None
     for number, item in enumerate(items, (position or 0) + 1):
-        after = CheckedPosition(number, item_checksum(item))
+        after = CheckedPosition(number, item_checksum(item), length=length)
         if before is not None:
             before.next_checksum = after.checksum
         yield item, after
@@ -277,6 +288,68 @@ class IterableSource(CountedSource):
     def items(self, first: int) -> Iterator[Any]:
         """See `CountedSource.items`."""
         return itertools.islice(self.make(), first, None)
+
+
+class FunctionSource(CountedSource):
+    """A function that returns an iterable, which may leave out the finished items.
+
+    Args:
+        make: the function.
+        name: the feed's name, for logs.
+    """
+
+    def __init__(self, make: Callable[[], Iterable[Any]], name: str) -> None:
+        self._make = make
+        self._name = name
+        self._restarted_after: Landmarks | None = None  # a feeder tries again each second while workers hold items
+
+    def items(self, first: int) -> Iterator[Any]:
+        """See `CountedSource.items`."""
+        made = self._make()
+        self.length = len(made) if isinstance(made, Sequence) else None
+        return itertools.islice(made, first, None)
+
+    def _find_shift(self, landmarks: Landmarks, scan: Scan) -> int:
+        """See `CountedSource._find_shift`.
+
+        If no landmark is left, they were probably finished and removed, so the old position would skip unfinished
+        items. It is kept only if there is a sign that the same items merely look different, as with a timestamp.
+        """
+        has_landmark = any(scan.found_at.values())
+        # Workers cannot have emptied a list that was never read to its end. It may be an unmounted directory.
+        has_vanished = scan.length == 0 and landmarks.read < (landmarks.length or 0)
+        if has_landmark or has_vanished:
+            return _shift_of_unfinished(landmarks, scan)
+        problem = "%s: the source no longer has any item that the previous feeder recorded"
+        has_same_length = landmarks.length is not None and landmarks.length == self.length
+        if has_same_length or self._differs_on_each_read(min(landmarks.read, COMPARED_ITEMS)):
+            _check_length(landmarks, scan)
+            plan = "; resuming after its first %d items, which skips unfinished ones if any item was removed"
+            log.warning(problem + plan, self._name, landmarks.done)
+            return 0
+        if landmarks != self._restarted_after:
+            self._restarted_after = landmarks
+            plan = "; starting from its beginning, which repeats any finished items that it still has"
+            log.warning(problem + plan, self._name)
+        raise _restart_at(0)
+
+    def _differs_on_each_read(self, count: int) -> bool:
+        """Return whether two reads have none of their first `count` items in common.
+
+        A smaller difference proves nothing, because workers may be removing items between the reads.
+        """
+
+        def read() -> set[int]:
+            # Unlike `item_checksum`, `hash` is wide enough that thousands of items do not collide.
+            return {hash(ascii(item)) for item in itertools.islice(self._make(), count)}
+
+        first = read()
+        second = read()
+        return bool(first and second) and first.isdisjoint(second)
+
+    def found_again(self, position: Any, skip: int, newest: Any) -> Any:
+        """See `Source.found_again`. Rereading one item skips no others, so its position will do without landmarks."""
+        return IterableSource(self._make).found_again(position, skip, newest)
 
 
 class IteratorSource(CountedSource):

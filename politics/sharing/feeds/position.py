@@ -12,6 +12,8 @@ CHECKSUM_KEY = "sign"
 """`CheckedPosition.checksum`. Older versions ignore it and resume at the bare number."""
 NEXT_CHECKSUM_KEY = "next"
 """`CheckedPosition.next_checksum`."""
+LENGTH_KEY = "of"
+"""`CheckedPosition.length`. Only `FeedState.newest` is stored with it. Older versions ignore it."""
 
 
 class CheckedPosition(int):
@@ -20,12 +22,17 @@ class CheckedPosition(int):
     checksum: int | None
     next_checksum: int | None
     """The checksum of the following item, if it was read and the source compares it."""
+    length: int | None
+    """The length of the whole source, if that is a function which has returned a sequence."""
 
-    def __new__(cls, number: int, checksum: int | None = None, next_checksum: int | None = None) -> Self:
+    def __new__(
+        cls, number: int, checksum: int | None = None, next_checksum: int | None = None, length: int | None = None
+    ) -> Self:
         """Create a position. Without a checksum, nothing is verified."""
         position = super().__new__(cls, number)
         position.checksum = checksum
         position.next_checksum = next_checksum
+        position.length = length
         return position
 
     @classmethod
@@ -37,11 +44,11 @@ class CheckedPosition(int):
         has_checksum = checksum is not None or next_checksum is not None
         if type(at) is not int or not has_checksum:
             return at
-        return cls(at, checksum, next_checksum)
+        return cls(at, checksum, next_checksum, _int_or_none(note.get(LENGTH_KEY)))
 
     @staticmethod
     def encode(position: Any) -> dict[str, Any]:
-        """Encode a position of any type for a record; `decode` is the inverse."""
+        """Encode a position of any type for a record, without its `length`. `decode` is the inverse."""
         encoded = {POSITION_KEY: position}
         if isinstance(position, CheckedPosition):
             checksums = {CHECKSUM_KEY: position.checksum, NEXT_CHECKSUM_KEY: position.next_checksum}

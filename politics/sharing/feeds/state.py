@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
@@ -10,7 +11,7 @@ from typing import Any
 from election.record import Record, State
 from politics.leading.lease_server import EXTRA_HOSTS_KEY, encode_address
 from politics.sharing.agenda import COORDINATOR_KEY, MAX_METADATA_CHARS, PROGRESS_KEY
-from politics.sharing.feeds.position import CheckedPosition
+from politics.sharing.feeds.position import LENGTH_KEY, CheckedPosition
 from politics.sharing.progress import WINDOW_ITEMS, Progress, decode_progress
 
 # Metadata keys in the lease record. They are shared with older versions and must not change.
@@ -119,10 +120,22 @@ class FeedState:
             note[SOURCE_ENDED_KEY] = True
         newest = {} if self.newest is None else {NEWEST_POSITION_KEY: CheckedPosition.encode(self.newest)}
         local_items = {LOCAL_ITEMS_KEY: _encode_ranges(self.local_items)} if self.local_items else {}
-        # Drop the local items first, then the newest position, then the free items, and last the extra host addresses.
+        newest_with_length = newest
+        if isinstance(self.newest, CheckedPosition) and self.newest.length is not None:
+            newest_with_length = {NEWEST_POSITION_KEY: {**newest[NEWEST_POSITION_KEY], LENGTH_KEY: self.newest.length}}
+        # Drop the local items first and then the free items, which only save a wait. The source's length and the newest
+        # position follow, because they reveal a changed source. The extra host addresses go last.
         without_free_items = {**note, PROGRESS_KEY: progress[:3]}
-        for candidate in ({**note, **newest, **local_items}, {**note, **newest}, note, without_free_items):
-            if len(str(candidate)) <= MAX_METADATA_CHARS:
+        candidates = (
+            {**note, **newest_with_length, **local_items},
+            {**note, **newest_with_length},
+            {**without_free_items, **newest_with_length},
+            {**without_free_items, **newest},
+            note,
+            without_free_items,
+        )
+        for candidate in candidates:
+            if len(json.dumps(candidate, separators=(",", ":"))) <= MAX_METADATA_CHARS:
                 return candidate
         return {**without_free_items, EXTRA_HOSTS_KEY: ""}
 

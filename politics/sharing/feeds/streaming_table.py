@@ -145,6 +145,9 @@ class StreamingTable(AssignmentTable):
         left = sorted(self._free.keys() - self._requeued)
         for number in left:
             self._finish(number)
+        # With none left, the mark may still lag: a feeder records it no higher than the items that it has reread.
+        self._mark = self._assigned
+        self._done = 0
         self.size = self._mark
         return {number: self.failed_items.pop(number) for number in left if number in self.failed_items}
 

@@ -342,6 +342,13 @@ def test_new_feeder_resumes_in_the_middle_of_a_file(options: Options, tmp_path: 
     assert first + rest == [[str(n) for n in range(begin, begin + 10)] for begin in range(0, 100, 10)]
 
 
+def test_blank_line_reaches_the_feeders_own_loop(options: Options, tmp_path: Path) -> None:
+    path = tmp_path / "log"
+    path.write_text("first\n\nlast\n")
+    with feed("log", lines(path, per_item=1), **options) as batch:
+        assert list(items(batch)) == [["first"], [""], ["last"]]
+
+
 def _done_one_by_one(name: str, options: Options) -> Iterator[Any]:
     found = items(name, **options)
     for item in found:

@@ -44,6 +44,11 @@ def record(note: dict[str, Any], state: State = State.HELD) -> Record:
     )
 
 
+def stored(state: FeedState, address: str = "a") -> FeedState:
+    """Return the state as the next feeder reads it."""
+    return FeedState.of(record(json.loads(json.dumps(state.encode(address)))))
+
+
 @pytest.mark.parametrize("complete", [False, "w" * MAX_REASON_CHARS])
 def test_largest_state_fits_the_largest_record(complete: bool | str) -> None:
     mark = MAX_NUMBER - 2 * WINDOW_ITEMS
@@ -65,6 +70,22 @@ def test_checksum_is_stored_beside_the_bare_position() -> None:
     note = json.loads(json.dumps(FeedState(Progress(3, 3), CheckedPosition(300, 77)).encode("")))
     found = FeedState.of(Record("x", "me", 1, 1, 1.0, State.HELD, note=note)).position
     assert (note["at"], found, found.checksum) == (300, 300, 77)
+
+
+def test_length_of_the_source_is_stored_unless_it_would_displace_the_newest_position() -> None:
+    state = FeedState(Progress(3, 3), CheckedPosition(3, 77), newest=CheckedPosition(9, 78, length=5000))
+    positions = [stored(replace(state, retry_request="r" * size)).newest for size in range(600)]
+    lengths = [newest.length if newest else "no position" for newest in positions]
+    assert [*dict.fromkeys(lengths)] == [5000, None, "no position"]
+
+
+def test_newest_position_is_stored_with_a_full_window_and_many_addresses() -> None:
+    mark, checksum = 100_000, 2**32 - 1
+    progress = Progress(mark, mark + WINDOW_ITEMS, (1 << WINDOW_ITEMS) - 2, free=(mark,))
+    newest = CheckedPosition(mark + WINDOW_ITEMS, checksum, length=500_000)
+    state = FeedState(progress, CheckedPosition(mark, checksum, checksum), newest=newest)
+    hosts = ",".join(f"192.0.2.{number}" for number in range(100, 106))
+    assert stored(state, f"remote://{hosts}:65535/" + "i" * 16).newest == newest
 
 
 def test_vacant_record_marks_the_state_as_lost() -> None:
@@ -257,6 +278,19 @@ def test_source_may_omit_finished_items() -> None:
             given += [each.data for each in assignments]
             assignments = feeder.exchange("b", [(each.number, each.fence, "done", None) for each in assignments], 1)
         assert given == ["0", "4", "5"]
+
+
+def test_no_item_is_skipped_if_all_recorded_ones_have_left_the_source() -> None:
+    positions = [each[1] for each in as_source(lambda: range(12)).begin(None) if each]
+    # The mark lags, as it does if the workers have finished these items while a second feeder waited for them.
+    state = stored(FeedState(Progress(2, 5, 0b111), positions[1], newest=positions[4]))
+    with coordinator(lambda: range(5, 12), state=state, store="memory://moved") as feeder:
+        given = list[Any]()
+        assignments = feeder.exchange("a", [], 1)
+        while assignments:
+            given += [each.data for each in assignments]
+            assignments = feeder.exchange("a", [(each.number, each.fence, "done", None) for each in assignments], 1)
+    assert given == [str(number) for number in range(5, 12)]
 
 
 def test_failure_history_survives_renumbering() -> None:

@@ -285,6 +285,64 @@ def test_changed_source_resumes_at_the_same_item_or_raises(now: str, left: str |
             next(as_source(others).resumed(found[1], found[6]))
 
 
+def interrupted(make: Callable[[], Any]) -> tuple[Any, Any]:
+    """Return the positions of a feeder that has finished two items of a function, and read five."""
+    positions = [each[1] for each in itertools.islice(as_source(make).begin(None), 5) if each]
+    return positions[1], positions[4]
+
+
+@pytest.mark.parametrize("kind", [list, iter])
+@pytest.mark.parametrize("left", ["fghijklm", "jklm", "m"])
+def test_function_that_has_lost_all_known_items_starts_again(kind: Any, left: str, own_log: Any) -> None:
+    positions = interrupted(lambda: kind("abcdefghijklm"))
+    source = as_source(lambda: kind(left), "files")
+    for _ in range(2):
+        with pytest.raises(SourceChanged) as changed:
+            next(source.resumed(*positions))
+        assert changed.value.position == 0
+    assert own_log.text.count("beginning") == 1
+
+
+def test_files_that_are_removed_between_two_reads_are_not_skipped() -> None:
+    files = [*range(100)]
+    positions = interrupted(lambda: [*files])
+    del files[:5]
+
+    def listing() -> list[int]:
+        del files[0]
+        return [*files]
+
+    with pytest.raises(SourceChanged):
+        next(as_source(listing).resumed(*positions))
+
+
+def test_empty_list_is_an_error_unless_the_workers_may_have_emptied_it() -> None:
+    with pytest.raises(SourceChanged):
+        next(as_source(list).resumed(*interrupted(lambda: [*"abcde"])))
+    with pytest.raises(CannotTravel, match="another name"):
+        next(as_source(list).resumed(*interrupted(lambda: [*"abcdefgh"])))
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda started: [(number, started) for number in range(8)],
+        lambda _started: ((number, uuid.uuid4()) for number in range(8)),
+    ],
+    ids=["same length", "each read differs"],
+)
+def test_items_that_only_look_different_resume_by_position(make: Callable[[str], Any], own_log: Any) -> None:
+    resumed = as_source(lambda: make("10:05")).resumed(*interrupted(lambda: make("10:00")))
+    assert [each[0][0] for each in resumed if each] == [2, 3, 4, 5, 6, 7]
+    assert "resuming" in own_log.text
+
+
+def test_failed_item_is_found_by_position_if_it_looks_different() -> None:
+    position, newest = interrupted(lambda: ((number, "10:00") for number in range(8)))
+    source = as_source(lambda: ((number, "10:05") for number in range(8)))
+    assert source.found_again(position, 0, newest) == (2, "10:05")
+
+
 def test_query_may_omit_finished_rows(shop: Path) -> None:
     source = rows(lambda: sqlite3.connect(shop), QUERY)
     found = [each for each in source.begin(source.start) if each]
