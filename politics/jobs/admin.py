@@ -26,7 +26,7 @@ from sqlalchemy import (
 
 from politics.jobs.database import Change, Database, Prepared
 from politics.jobs.tables import BATCH_SIZE, JobState, jobs, queues
-from politics.jobs.transitions import FOREVER_SECONDS
+from politics.jobs.transitions import FOREVER_SECONDS, AttemptId
 
 c = jobs.c
 
@@ -114,15 +114,31 @@ class JobAdmin:
 
     def renew(self, processes: Collection[int], queues: Collection[str]) -> None:
         """Renew the leases of the jobs that the worker processes with these pids are running."""
-        held = c.state == JobState.RUNNING.sql, c.holder.in_(map(self._database.holder, processes))
         # Find the jobs without locking anything, and then lock only those rows. One that is locked already is skipped.
-        find = select(c.id).where(c.queue.in_(queues), c.until.is_not(None), *held)  # matches a partial index
-        found = [job for (job,) in self._database.run(find)]
+        found = [job for job, _attempt in self.attempts_held_by(processes, queues)]
         if found:
-            which = select(c.id).where(c.id.in_(found), *held).with_for_update(skip_locked=True)
+            which = select(c.id).where(c.id.in_(found), *self._is_held_by(processes)).with_for_update(skip_locked=True)
             renewed = update(jobs).values(until=self._database.steady + c.lease)
             renewal = Change(which, renewed, listed=True)  # `listed`, because the query has list parameters
             self._database.run(renewal, safe=False)  # a renewal need not survive a power failure
+
+    def attempts_held_by(self, processes: Collection[int], queues: Collection[str]) -> set[AttemptId]:
+        """Return the running jobs of these queues that bear the name of a worker process with one of these pids."""
+        in_queues = c.queue.in_(queues), c.until.is_not(None)  # matches a partial index
+        find = select(c.id, c.attempt).where(*in_queues, *self._is_held_by(processes))
+        return {(job, attempt) for job, attempt in self._database.run(find)}
+
+    def disown(self, process: int, job: int, attempt: int) -> None:
+        """Hide an attempt of the worker process with this pid from `renew`, so that its lease expires.
+
+        Nothing changes if its row is locked.
+        """
+        which = select(c.id).where(c.id == job, c.attempt == attempt, *self._is_held_by([process]))
+        renamed = update(jobs).values(holder=f"{self._database.holder(process)} (dropped)")
+        self._database.run(Change(which.with_for_update(skip_locked=True), renamed, listed=True))
+
+    def _is_held_by(self, processes: Collection[int]) -> tuple[ColumnElement[bool], ...]:
+        return IS_RUNNING, c.holder.in_(map(self._database.holder, processes))
 
     def retry(self, job: int) -> bool:
         """Make a dead or delayed job runnable immediately, and reset its failure count.

@@ -67,6 +67,11 @@ class JobLeaseRenewer:
         with self._lock:
             self._held.pop(lease.name, None)
 
+    def held(self) -> set[AttemptId]:
+        """Return the leases that are being renewed."""
+        with self._lock:
+            return set(self._held)
+
     def renew(self, leases: Iterable[JobLease]) -> None:
         """Renew these leases now, and expire any that were lost.
 

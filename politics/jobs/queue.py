@@ -27,7 +27,7 @@ from politics.jobs.notifier import ChangeNotifier
 from politics.jobs.scan_cursor import cooldown_seconds
 from politics.jobs.status import JobStatus, OnDead, newest_with_key, notify_dead, status
 from politics.jobs.tables import JobState
-from politics.jobs.transitions import Claimed, Enqueued, JobTable, Watermark, When
+from politics.jobs.transitions import AttemptId, Claimed, Enqueued, JobTable, Watermark, When
 from politics.jobs.user_connection import UserConnection, database_of
 from politics.jobs.validation import checked_key, checked_priority, checked_time, encoded, to_display_json
 
@@ -216,6 +216,10 @@ class Queue:
 
     def _job_table(self) -> JobTable:
         return self._process.get().table
+
+    def _renewed_attempts(self) -> set[AttemptId]:
+        """Return the jobs whose leases this process renews. `politics work --processes` needs that."""
+        return self._process.get().renewer.held()
 
     def claim(self, timeout: Duration | None = None) -> Job | None:
         """Claim the next job, waiting up to `timeout` seconds for one, or forever by default.

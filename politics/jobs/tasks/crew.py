@@ -18,6 +18,7 @@ from politics.jobs.admin import JobAdmin
 from politics.jobs.tasks.jobs import Jobs
 from politics.jobs.tasks.processes import WorkerProcesses
 from politics.jobs.tasks.worker import JobResult, JobWorker
+from politics.jobs.transitions import AttemptId
 from politics.jobs.validation import to_display_json
 
 
@@ -67,6 +68,25 @@ def _renew_child_leases(jobs: Jobs, queues: Sequence[str], children: WorkerProce
             JobAdmin(jobs.database).renew(children.pids, queues)
 
 
+def _disown_dropped_jobs(jobs: Jobs, queues: Sequence[str]) -> None:
+    """In a child, keep the parent from renewing the jobs that still bear our name although we no longer renew them.
+
+    That happens if the transaction of `complete(on=…)` is rolled back, or an outcome cannot be recorded.
+    """
+    admin = JobAdmin(jobs.database)
+    unrenewed_before = set[AttemptId]()
+    while True:
+        time.sleep(jobs.lease / 3)
+        with contextlib.suppress(ElectionError):  # the worker reports outages
+            unrenewed = admin.attempts_held_by([os.getpid()], queues)
+            for name in queues:
+                unrenewed -= jobs.queue(name)._renewed_attempts()
+            # One sighting is not enough: a job that was just claimed has yet to reach its renewer.
+            for job, attempt in unrenewed & unrenewed_before:
+                admin.disown(os.getpid(), job, attempt)
+            unrenewed_before = unrenewed
+
+
 def work_as_child(
     load: Callable[[], Jobs], queues: list[str] | None, grace: float, result_fd: int | None, crew: str
 ) -> None:
@@ -95,6 +115,7 @@ def work_as_child(
         os.kill(os.getpid(), signal.SIGTERM)
 
     threading.Thread(target=exit_with_parent, daemon=True).start()
+    threading.Thread(target=_disown_dropped_jobs, args=(jobs, worker.queues), daemon=True).start()
     worker.run()
 
 

@@ -7,6 +7,8 @@ import signal
 import time
 from pathlib import Path
 
+from sqlalchemy import create_engine
+
 from politics.jobs import Jobs, current_job
 
 jobs = Jobs(os.environ["JOBS"], lease=float(os.environ.get("LEASE", "30")))
@@ -56,3 +58,14 @@ async def ignore_timeout() -> None:
 @jobs.task(queue="alone")
 def whoami() -> int:
     return os.getpid()
+
+
+@jobs.task(backoff=0)
+def roll_back(url: str) -> int:
+    """Complete the first attempt in a transaction that is never committed. Return the attempt number."""
+    job = current_job()
+    if job.attempt == 1:
+        with create_engine(url).connect() as connection:
+            job.complete(on=connection)
+            connection.rollback()
+    return job.attempt

@@ -223,6 +223,24 @@ def test_unknown_task_is_deferred_for_a_newer_worker(jobs: Jobs, monkeypatch: py
         assert [receipt.result(DEADLINE) for receipt in receipts] == [0, 1, 2]
 
 
+def test_outdated_call_holds_up_its_task_only_on_its_first_attempt(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(politics.jobs.job, "DEFER_SECONDS", 3600.0)
+    mail = jobs.task(name="mail", backoff=3600)(lambda customer, language: language)
+    length = jobs.task(name="length")(len)
+    queue = jobs.queue("default")
+    outdated = queue.put({"task": "mail", "args": [1]})
+    first_attempt = queue.claim(0)
+    assert first_attempt
+    first_attempt.release()
+    with JobWorker(jobs, concurrency=1):
+        assert mail.later(2, "en").result(DEADLINE) == "en"
+        assert queue.stats().later == 1, f"job {outdated} should have been deferred"
+        queue.put({"task": "mail", "args": [3]})
+        held_up = mail.later(4, "de")
+        assert length.later("behind them").result(DEADLINE) == 11
+        assert held_up.status().state == "waiting"
+
+
 def test_deferral_is_retried_during_a_database_outage(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the lease would expire, which counts as a failure."""
     jobs.task(len)

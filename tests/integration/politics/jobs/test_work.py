@@ -25,8 +25,8 @@ from tests.support.waiting import DEADLINE, until
 class Site:
     """An application's database and worker processes."""
 
-    def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
-        self.url, self.diary, self._stack = f"sqlite:///{folder}/jobs.db", folder / "diary", stack
+    def __init__(self, folder: Path, stack: contextlib.ExitStack, url: str = "") -> None:
+        self.url, self.diary, self._stack = url or f"sqlite:///{folder}/jobs.db", folder / "diary", stack
         self.diary.touch()
         self.jobs = stack.enter_context(contextlib.closing(Jobs(self.url)))
 
@@ -156,6 +156,32 @@ def test_job_that_kills_its_process_is_dead_lettered(site: Site) -> None:
     assert len(site.lines()) == 2
     site.later("whoami", queue="alone").result(DEADLINE)
     assert worker.stop() == 0
+
+
+@pytest.mark.nightly
+def test_job_that_a_child_has_dropped_runs_again(empty: str, tmp_path: Path) -> None:
+    engine_url = empty.replace("postgresql:", "postgresql+psycopg:").replace("mysql:", "mysql+pymysql:")
+    with contextlib.ExitStack() as stack:
+        site = Site(tmp_path, stack, empty)
+        dropped = site.later("roll_back", engine_url)
+        site.work("--processes", 1, lease=1.0)
+        assert dropped.result(DEADLINE) > 1
+
+
+def test_child_disowns_a_dropped_job_but_not_the_one_that_it_runs(site: Site) -> None:
+    dropped = site.later("roll_back", site.url)
+    long = site.later("rest")
+    site.work("--processes", 1, lease=4.0)
+    site.wait("rest")
+    admin = JobAdmin(site.jobs.database)
+
+    def holder(receipt: Any) -> str:
+        details: Any = admin.show(receipt.id)
+        return str(details.holder)
+
+    until(lambda: "dropped" in holder(dropped))
+    assert "dropped" not in holder(long)
+    site.diary.write_text("end\n")
 
 
 def test_parent_renews_the_lease_of_a_blocked_child(site: Site) -> None:
