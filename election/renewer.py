@@ -227,15 +227,17 @@ class LeaseRenewer:
             if not batch:
                 return
             due_times: dict[LeaseTerm, float] = {}
-            if not store_failed:  # after a failure, each remaining batch would wait for its own timeout
-                due_times = self._renew(batch)
-                store_failed = len(due_times) < len(batch)  # `_renew` omits the terms for which the store failed
-            with self._lock:
-                for term in batch:
-                    watch = self._watches.get(term)
-                    if watch:  # it may have ended in the meantime
-                        due = due_times.get(term) or term.retry_at(now)
-                        self._push(self._renewals, due, watch.number)
+            try:
+                if not store_failed:  # after a failure, each remaining batch would wait for its own timeout
+                    due_times = self._renew(batch)
+                    store_failed = len(due_times) < len(batch)  # `_renew` omits the terms for which the store failed
+            finally:  # if this thread dies, the next one must find these terms
+                with self._lock:
+                    for term in batch:
+                        watch = self._watches.get(term)
+                        if watch:  # it may have ended in the meantime
+                            due = due_times.get(term) or term.retry_at(now)
+                            self._push(self._renewals, due, watch.number)
 
     def _pop_due(self, now: float) -> list[LeaseTerm]:
         """Return the next batch. Once one term is due, those due within 1% of a TTL are renewed with it."""
@@ -266,11 +268,7 @@ class LeaseRenewer:
         due: dict[LeaseTerm, float] = {}
         stores: dict[int, list[Renewal]] = {}
         for term in batch:
-            try:
-                renewal = term.begin_renewal()
-            except Exception:  # its note cannot be written: let this term expire and renew the others
-                log.exception("%s: cannot renew, %.1f s of leadership left", term.name, term.remaining())
-                renewal = None
+            renewal = _begin_renewal(term)
             if renewal:
                 stores.setdefault(id(term.register), []).append(renewal)
             else:
@@ -290,6 +288,9 @@ class LeaseRenewer:
                         self._log_outcome(term)
                 except StoreUnavailable as exc:
                     self._log_outcome(term, exc)
+                except (Exception, SystemExit):  # the response came too late, and a subscriber of `term.lost` raised
+                    log.exception("%s: cannot finish the renewal", term.name)
+                    due[term] = term.retry_at(self._clock.now())
             # Each of these needs its own round trips, so they go last.
             for term in rejected:
                 next_due = self._renew_alone(term)
@@ -308,7 +309,7 @@ class LeaseRenewer:
         except BadRecord as exc:  # the store is up, so the other leases need not wait
             self._log_outcome(term, exc)
             return term.retry_at(self._clock.now())
-        except Exception:
+        except (Exception, SystemExit):  # from its note, or from a subscriber of `term.lost`
             log.exception("%s: cannot renew, %.1f s of leadership left", term.name, term.remaining())
             return term.retry_at(self._clock.now())
         self._log_outcome(term)
@@ -420,6 +421,16 @@ class LeaseRenewer:
         return next_due
 
     def _run(self) -> None:
+        try:
+            self._renew_until_idle()
+        except BaseException as error:
+            with self._lock:
+                self._thread = None
+            if isinstance(error, SystemExit):  # as from a log handler; `threading` reports only the other errors
+                log.exception("sys.exit has ended lease renewal until this process next wins a lease")
+            raise
+
+    def _renew_until_idle(self) -> None:
         while True:
             self._wake.clear()
             next_due = self._renew_due_and_report_stall()
@@ -466,6 +477,15 @@ class LeaseRenewer:
 def _can_cost_lease(delay: float, ttl: float) -> bool:
     """Return whether a delay outlasts what is left of a lease when its renewal is due."""
     return delay > max(STALL_LOG_SECONDS, ttl * 2 / 3)
+
+
+def _begin_renewal(term: LeaseTerm) -> Renewal | None:
+    """Return the term's next renewal, or None if it must be tried again later."""
+    try:
+        return term.begin_renewal()
+    except (Exception, SystemExit):  # its note cannot be written: let this term expire and renew the others
+        log.exception("%s: cannot renew, %.1f s of leadership left", term.name, term.remaining())
+        return None
 
 
 def _send_renewals(register: Register, renewals: list[Renewal]) -> list[Any | StoreUnavailable | None]:

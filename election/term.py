@@ -455,10 +455,17 @@ class LeaseTerm:
         if self._on_event and self.valid:
             took = self._clock.now() - started
             until = self._lease.deadline
-            emit_event(self._on_event, Event(EventKind.RENEWED, self.name, self.fence, seconds=took, until=until))
+            self._emit_from_renewer(Event(EventKind.RENEWED, self.name, self.fence, seconds=took, until=until))
 
     def _emit_renewal_failed(self, exc: ElectionError) -> None:
-        emit_event(self._on_event, Event(EventKind.RENEWAL_FAILED, self.name, self.fence, reason=str(exc)))
+        self._emit_from_renewer(Event(EventKind.RENEWAL_FAILED, self.name, self.fence, reason=str(exc)))
+
+    def _emit_from_renewer(self, event: Event) -> None:
+        try:
+            emit_event(self._on_event, event)
+        except SystemExit:
+            message = "%s: on_event called sys.exit for %s. That is ignored, because it would only end lease renewal"
+            log.exception(message, self.name, event.kind)
 
     def _end(self, reason: str) -> None:
         self._end_reason = self._end_reason or self._stop_reason or reason  # the earliest reason wins

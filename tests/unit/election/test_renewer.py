@@ -3,6 +3,7 @@
 import gc
 import itertools
 import logging
+import sys
 import threading
 import weakref
 
@@ -16,7 +17,7 @@ from election.stores.memory import MemoryRegister
 from election.testing import Fault
 from politics.testing import WorkerClock
 from tests.support.fakes import NAME, World
-from tests.support.waiting import DEADLINE, until
+from tests.support.waiting import DEADLINE, STEADY_TTL, until
 
 
 def renewer_threads() -> set[threading.Thread]:
@@ -261,14 +262,62 @@ def test_corrupt_record_ends_only_its_own_lease() -> None:
     assert [term.valid for term in terms] == [False, True, True, True, True]
 
 
-def test_failing_note_ends_only_its_own_lease() -> None:
+@pytest.mark.parametrize("fail", [lambda: 1 / 0, sys.exit], ids=["error", "exit"])
+def test_failing_note_ends_only_its_own_lease(fail) -> None:
     world = World()
     link = world.store.link()
-    bad = world.candidate("bad", link).attempt(plan=lambda _view: lambda now: {"share": 1 / (now < 1001)})
+    bad = world.candidate("bad", link).attempt(plan=lambda _view: lambda now: {} if now < 1001 else fail())
     good = world.leader("good", link)
     world.live(20)
     assert bad
     assert [bad.valid, good.valid] == [False, True]
+
+
+@pytest.mark.parametrize("kind", ["renewed", "renewal_failed"])
+def test_exit_in_on_event_is_logged_and_renewal_goes_on(kind, fake_clock, own_log):
+    link = World().store.link()
+    term = Candidate(link, NAME, on_event=lambda event: event.kind == kind and sys.exit(1)).campaign()
+    link.cut = True
+    fake_clock.advance(4)
+    link.cut = False
+    fake_clock.advance(30)
+    assert term.valid
+    assert any(record.exc_info and record.exc_info[0] is SystemExit for record in own_log.records)
+    term.resign()
+
+
+def test_failing_subscriber_of_a_lost_term_stops_no_other_renewal():
+    world = World()
+    link = world.store.link()
+    asked, other = world.leader("asked", link), world.leader("other", link)
+    asked.lost.subscribe(sys.exit)
+    ask_to_resign(link, "asked")
+    world.live(20)
+    assert asked.lost.is_set()
+    assert other.valid
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+def test_next_term_replaces_a_renewer_that_has_died(own_log):
+    def exit_on_a_warning(record):
+        if record.levelno == logging.WARNING:
+            sys.exit(1)
+        return True
+
+    link = World().store.link()
+    before = renewer_threads()
+    first = Candidate(link, "first", LeasePolicy(STEADY_TTL)).campaign()
+    (renewer,) = renewer_threads() - before
+    own_log.handler.addFilter(exit_on_a_warning)
+    link.cut = True
+    renewer.join(DEADLINE)
+    link.cut = False
+    own_log.handler.removeFilter(exit_on_a_warning)
+    assert "sys.exit" in own_log.text
+
+    with first, Candidate(link, "second", LeasePolicy(STEADY_TTL)).campaign() as second:
+        due = second.renew_at
+        until(lambda: second.renew_at > due)
 
 
 def test_outage_and_recovery_are_logged_once(own_log: pytest.LogCaptureFixture) -> None:
