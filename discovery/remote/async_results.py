@@ -163,5 +163,13 @@ async def _close(generator: AsyncGenerator[Any]) -> None:
 @once_per_process
 def _shared_loop() -> asyncio.AbstractEventLoop:
     loop = asyncio.new_event_loop()
-    threading.Thread(target=loop.run_forever, name="served async methods", daemon=True).start()
+    threading.Thread(target=_run_forever, args=(loop,), name="served async methods", daemon=True).start()
     return loop
+
+
+def _run_forever(loop: asyncio.AbstractEventLoop) -> None:
+    while True:
+        try:
+            return loop.run_forever()
+        except (SystemExit, KeyboardInterrupt):  # asyncio stops the loop, but the task still gets its result
+            log.exception("a task or callback of a served async method tried to exit; the other methods carry on")

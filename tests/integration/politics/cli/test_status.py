@@ -222,7 +222,8 @@ def test_watch_peers_reports_joins_and_leaves(group, old_memcached, monkeypatch,
 
     def record_and_fail(change, peer):
         changes.put((change, peer.pid))
-        raise RuntimeError("a failing callback does not end the watch")
+        failure = SystemExit if multicast else RuntimeError
+        raise failure("a failing callback does not end the watch")
 
     class Mailer(TokenWorker):
         peers = "used for something else"
