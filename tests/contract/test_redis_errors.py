@@ -5,11 +5,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from redis import exceptions
 
 from election.stores.failed_logins import final_refusals
+from election.stores.redis.connection import translate_error
 from tests.support.certificates import make_certificates
 from tests.support.processes import free_port
 from tests.support.registers import client, read_error
+from tests.support.servers.proxy import Proxy
 from tests.support.servers.redis import RedisServer
 from tests.support.waiting import SOON
 
@@ -65,6 +68,22 @@ def test_missing_client_certificate_is_suggested(tmp_path: Path, protocol: str) 
 def test_tls_on_a_plain_port_suggests_the_other_scheme() -> None:
     with RedisServer() as server, client(f"rediss://{server.address}?timeout=0.5") as register:
         assert "redis://" in str(read_error(register))
+
+
+def test_frozen_tls_server_may_be_stalled(tmp_path: Path) -> None:
+    with tls_server(tmp_path, "--tls-auth-clients", "no") as (server, url):
+        server.freeze()
+        with client(url.replace(f"timeout={SOON:g}", "timeout=0.5")) as register:
+            assert "stalled" in str(read_error(register))
+
+
+def test_stopped_server_behind_a_proxy_may_be_down() -> None:
+    with Proxy(free_port()) as proxy:
+        for message in outages(f"redis://127.0.0.1:{proxy.port}"):
+            assert "down" in message
+    # A client that the server has answered before gets the hint only if a write fails, which is a race.
+    failed_write = exceptions.ConnectionError("Error 32 while writing to socket. Broken pipe.")
+    assert "down" in str(translate_error("localhost:6379", failed_write, {}, responded=True))
 
 
 def test_absent_or_frozen_server_gets_no_hint() -> None:

@@ -33,7 +33,11 @@ _DISCONNECTED = re.compile("reset by peer|closed by server|broken pipe|EOF occur
 _CERTIFICATE_ALERT = re.compile("alert (certificate required|handshake failure|unknown ca)")
 """A server's response to a missing client certificate in TLS 1.3 and in TLS 1.2, and to an untrusted one."""
 _CLIENT_LIMIT_HINT = "it may be at its connection limit: raise maxclients"
-_PLAIN_PORT_HINT = "the TLS handshake got no response, so this port may not use TLS. Use redis://, or the TLS port"
+_DOWN_OR_FULL_HINT = "it may be down, or at its connection limit (maxclients)"
+"""A proxy accepts the connection for a stopped server, and then closes it just as a full server does."""
+_NO_HANDSHAKE_HINT = (
+    "the TLS handshake got no response: the server is stalled, or this port has no TLS and needs redis://"
+)
 
 
 def new_connection(settings: dict[str, Any]) -> Connection:
@@ -78,10 +82,10 @@ def _possible_causes(exc: Exception, settings: dict[str, Any], *, responded: boo
     if responded:
         # The URL has worked. A restart usually fails a read, whereas a full server fails the first writes.
         if was_disconnected and re.search("while writing|connecting to", message):
-            return f" ({_CLIENT_LIMIT_HINT})"
+            return f" ({_DOWN_OR_FULL_HINT})"
         return ""
     if "handshake operation timed out" in str(exc.__context__):  # redis-py reports it as any other timeout
-        return f" ({_PLAIN_PORT_HINT})"
+        return f" ({_NO_HANDSHAKE_HINT})"
 
     if settings.get("connection_class") is not SSLConnection:
         tls_hint = "it may require TLS: use rediss:// or rediss+sentinel://"
@@ -92,5 +96,5 @@ def _possible_causes(exc: Exception, settings: dict[str, Any], *, responded: boo
     if _CERTIFICATE_ALERT.search(message):
         return f" ({tls_hint})"
     if was_disconnected:
-        return f" ({tls_hint}. Or {_CLIENT_LIMIT_HINT}. Without a password, protected-mode rejects remote hosts)"
+        return f" ({tls_hint}. Or {_DOWN_OR_FULL_HINT}. Without a password, protected-mode rejects remote hosts)"
     return ""

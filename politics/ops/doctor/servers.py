@@ -115,6 +115,8 @@ def _check_notifications(server: StoreServer) -> Finding:
     remedy = "connect directly, bypassing any connection pooler or proxy"
     if server.kind == "kubernetes":
         remedy = "grant this account the verb `watch` on leases, or bypass any proxy"
+    elif server.kind == "redis":
+        remedy = "bypass any proxy, or add `&politics:*` to the user's ACL, with +subscribe and +unsubscribe"
     return advice(server.kind, missing, remedy)
 
 
