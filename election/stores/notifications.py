@@ -1,8 +1,10 @@
 """Change notifications (hints). One thread per register reads a single stream and dispatches to all watches."""
 
+import _socket
 import contextlib
 import logging
 import random
+import socket
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol
@@ -41,6 +43,15 @@ class HintStream(Protocol):
     def close(self) -> None:
         """End the iteration. Thread-safe."""
         ...
+
+
+def shut_down(sock: socket.socket, how: int) -> None:
+    """Shut down a stream's socket, to wake the thread that reads it. The socket may have been closed already."""
+    with contextlib.suppress(OSError):
+        if isinstance(sock, _socket.socket):  # unlike `socket.socket`, this class is never monkey-patched
+            _socket.socket.shutdown(sock, how)  # bypasses TLS, which the reading thread is using
+        else:  # a green socket, which wraps the real one
+            sock.shutdown(how)
 
 
 class _ListenerState:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -99,6 +100,56 @@ def test_only_watched_cells_are_sent(server):
         second.hints.close()
         until(lambda: server.client.publish("politics:b*", "") == 0)
         assert channels(server) == {"a"}
+
+
+@pytest.mark.usefixtures("no_pings")
+@pytest.mark.parametrize("kind", ["channel", "pattern", "tls"])
+def test_closing_the_last_watch_ends_the_subscription(tls, kind):
+    server, tls_url = tls
+    url = {"channel": server.url, "pattern": add_user(server, "-subscribe"), "tls": tls_url}[kind]
+    with client(url) as register:
+        for _ in range(20):
+            subscribed(register, "a").hints.close()
+        until(lambda: not server.client.client_list(_type="pubsub"))
+
+
+CLOSE_WATCHES = """
+import signal, sys, threading
+from election import open_register
+from election.stores.redis import subscription
+signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+subscription.PING_SECONDS = 600
+register = open_register(sys.argv[1])
+for _ in range(5):
+    news = threading.Event()
+    hints = register.watch("a", news.set)
+    news.wait()
+    register.read("a")  # lets the listener begin to wait
+    hints.close()
+sys.stdout.write("closed\\n")
+sys.stdout.flush()
+threading.Event().wait(600)
+"""
+
+
+@pytest.mark.parametrize("scheme", ["redis", "rediss"])
+@pytest.mark.parametrize(
+    "patch",
+    ["", "from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"],
+    ids=["threads", "gevent", "eventlet"],
+)
+@pytest.mark.slow
+def test_closing_works_with_green_sockets_and_raises_no_sigpipe(tls, patch, scheme):
+    server, url = tls
+    if scheme == "redis":
+        url = server.url
+    with running("env", sys.executable, "-c", f"{patch}\n{CLOSE_WATCHES}", with_timeout(SOON, url)) as process:
+        process.line("closed")
+        until(lambda: not server.client.client_list(_type="pubsub"))
+        process.stop()
+        status, output = process.result()
+    assert status == -signal.SIGTERM
+    assert "Traceback" not in output
 
 
 def test_quiet_channel_is_left_too(server):
@@ -262,6 +313,12 @@ def test_doctor_suggests_the_missing_permissions(server, monkeypatch):
     assert "+subscribe" in old.out
     assert "+subscribe" not in new.out
     assert old.status == new.status
+
+
+def test_doctor_suggests_the_missing_channels(server, monkeypatch):
+    monkeypatch.setattr("politics.ops.doctor.probe.WATCH_TIMEOUT_SECONDS", 0.1)
+    url = add_user(server, "resetchannels")
+    assert "&politics:*" in politics("doctor", "--store", f"{url}?timeout={SOON:g}").out
 
 
 EXCHANGE = """

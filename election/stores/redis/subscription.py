@@ -22,7 +22,7 @@ from redis.exceptions import ResponseError
 from election.errors import StoreUnavailable
 from election.runtime.greenlets import real_threads
 from election.stores.idle_connection import new_selector
-from election.stores.notifications import HintStream
+from election.stores.notifications import HintStream, shut_down
 from election.stores.redis.connection import ERRORS
 from election.stores.redis.permissions import may_subscribe, remember_if_refusal
 
@@ -44,6 +44,8 @@ class Subscription(HintStream):
         self._new_connection = new_connection
         self._prefix = prefix
         self._closed = False
+        self._socket: socket.socket | None = None
+        """The connection's socket, while the listener thread may wait for it."""
         self._uses_pattern = False
         self._changes = deque[tuple[bytes, bytes]]()
         """The `SUBSCRIBE` and `UNSUBSCRIBE` commands that are still to be sent."""
@@ -59,10 +61,16 @@ class Subscription(HintStream):
         connection = self._new_connection()
         try:
             connection.connect()
-            yield from self._listen(connection, self._choose_subscription(connection))
+            # redis-py has no public way to get the socket, so a future version may leave us without it.
+            sock: socket.socket | None = getattr(connection, "_sock", None)
+            wait_for_message = self._choose_subscription(connection, sock)
+            self._socket = sock
+            yield from self._listen(connection, wait_for_message)
         except ERRORS as exc:
-            raise StoreUnavailable(f"Redis subscription failed: {str(exc) or type(exc).__name__}") from exc
+            if not self._closed:
+                raise StoreUnavailable(f"Redis subscription failed: {str(exc) or type(exc).__name__}") from exc
         finally:
+            self._socket = None
             connection.disconnect()
 
     def want(self, name: str) -> None:
@@ -75,17 +83,19 @@ class Subscription(HintStream):
         self._queue(b"UNSUBSCRIBE", name)
 
     def close(self) -> None:
-        """End the iteration within `PING_SECONDS` seconds."""
+        """End the iteration. This takes no lock, because a signal handler or a finalizer may call it."""
         self._closed = True
+        sock = self._socket
+        if sock:
+            # The listener thread may still write, which would raise SIGPIPE if that direction were shut down too.
+            shut_down(sock, socket.SHUT_RD)
 
     def _queue(self, command: bytes, name: str) -> None:
         if not self._uses_pattern:
             self._changes.append((command, self._prefix + name.encode()))
 
-    def _choose_subscription(self, connection: Connection) -> Callable[[], bool]:
+    def _choose_subscription(self, connection: Connection, sock: socket.socket | None) -> Callable[[], bool]:
         """Choose between channels and the pattern. Return a function that waits up to `PING_SECONDS` for a message."""
-        # redis-py has no public way to get the socket, so a future version may leave us with the pattern.
-        sock: socket.socket | None = getattr(connection, "_sock", None)
         if sock and may_subscribe(connection, self._prefix):
             send_changes = functools.partial(self._send_changes, connection, sock)
             return functools.partial(self._wait_for_message, connection, send_changes, _tls_selector(sock))
