@@ -1,19 +1,23 @@
-"""What reaches the wire: TLS verification, credentials and proxies. The server is a stub that denies every request."""
+"""What reaches the wire: TLS verification, credentials, proxies and connections. The server is a stub."""
 
 import base64
 import contextlib
 import json
 import ssl
 import subprocess
+import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from election.stores.kubernetes import session
+from tests.support.certificates import make_certificates
+from tests.support.processes import running
 from tests.support.registers import read_error
 from tests.support.servers.gateway import assert_every_response_is_an_outage, failing_gateway
-from tests.support.waiting import DEADLINE
+from tests.support.servers.proxy import Proxy
+from tests.support.waiting import DEADLINE, until
 
 
 class Denier(BaseHTTPRequestHandler):
@@ -29,8 +33,8 @@ class Denier(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def serving(tls=None):
-    with ThreadingHTTPServer(("127.0.0.1", 0), Denier) as server:
+def serving(tls=None, handler=Denier):
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         server.requests = []
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
@@ -104,15 +108,84 @@ def test_proxy_gets_its_password(error_with, monkeypatch, source):
     assert requests[0]["Authorization"] is None
 
 
+def url_of(folder, cluster):
+    """Write a kubeconfig with this `cluster` entry, and return the URL of a store there."""
+    config = {
+        "current-context": "test",
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        "clusters": [{"name": "test", "cluster": cluster}],
+        "users": [{"name": "test", "user": {"token": "secret"}}],
+    }
+    (folder / "config").write_text(json.dumps(config))
+    return f"kubernetes://shop?kubeconfig={folder}/config&timeout=10"
+
+
+@pytest.mark.parametrize(("status", "connections"), [(404, 1), (403, 1), (500, 12), (503, 12)])
+def test_requests_share_a_connection_until_a_server_error(tmp_path, opened, status, connections):
+    with failing_gateway() as gateway, Proxy(gateway.server_port) as proxy:
+        gateway.status = status
+        register = opened(url_of(tmp_path, {"server": f"http://127.0.0.1:{proxy.port}"}))
+        for _ in range(12):
+            read_error(register)
+        assert len(proxy.connections) == connections
+
+
+class QuietWatch(BaseHTTPRequestHandler):
+    """Accepts a watch, sends no event, and records when the client disconnects."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self):
+        self.send_response_only(200)
+        self.send_header("Transfer-Encoding", "chunked")
+        self.end_headers()
+        with contextlib.suppress(OSError):
+            self.rfile.read()
+        self.server.requests.append(self.path)
+
+
+CLOSE_WATCH = """
+import sys, threading
+from election import open_register
+news = threading.Event()
+hints = open_register(sys.argv[1]).watch("a", news.set)
+news.wait()
+(listener,) = (thread for thread in threading.enumerate() if thread.name == "store hints")
+hints.close()
+listener.join()
+sys.stdout.write("closed\\n")
+sys.stdout.flush()
+threading.Event().wait(600)
+"""
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize(
+    "patch",
+    ["", "from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"],
+    ids=["threads", "gevent", "eventlet"],
+)
+def test_closing_a_watch_closes_its_connection(tmp_path, patch, scheme):
+    tls = None
+    if scheme == "https":
+        make_certificates(tmp_path)
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(tmp_path / "server.pem", tmp_path / "server.key")
+    with serving(tls, QuietWatch) as (address, ended):
+        cluster = {"server": f"{scheme}://{address}"}
+        if tls:
+            cluster["certificate-authority"] = "ca.pem"
+        # `env` keeps the fork server out, which would have imported our packages before the patch.
+        with running("env", sys.executable, "-c", f"{patch}\n{CLOSE_WATCH}", url_of(tmp_path, cluster)) as process:
+            process.line("closed")
+            until(lambda: ended)
+            process.stop()
+            assert "Traceback" not in process.result()[1]
+
+
 def test_any_error_from_a_gateway_is_an_outage(tmp_path, monkeypatch):
     monkeypatch.setattr(session, "DENIAL_GRACE_SECONDS", 0)
     monkeypatch.setattr(session, "THROTTLE_SECONDS", 0)
     with failing_gateway() as gateway:
-        config = {
-            "current-context": "test",
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-            "clusters": [{"name": "test", "cluster": {"server": f"http://127.0.0.1:{gateway.server_port}"}}],
-            "users": [{"name": "test", "user": {"token": "secret"}}],
-        }
-        (tmp_path / "config").write_text(json.dumps(config))
-        assert_every_response_is_an_outage(gateway, f"kubernetes://shop?kubeconfig={tmp_path}/config&timeout=10")
+        url = url_of(tmp_path, {"server": f"http://127.0.0.1:{gateway.server_port}"})
+        assert_every_response_is_an_outage(gateway, url)

@@ -130,6 +130,7 @@ class KubernetesConnection:
         self._timeout = Timeout(total=timeout)
         configuration = Configuration()
         configuration.host = cluster.server
+        configuration.connection_pool_maxsize = 1  # the queue below would open a connection for each slot in turn
         configuration.verify_ssl = cluster.tls.check_hostname
         configuration.tls_server_name = cluster.entry.get("tls-server-name")
         with self.errors():

@@ -1,6 +1,5 @@
 """A register in the Leases of one namespace. A swap is a JSON patch that tests the version it replaces."""
 
-import contextlib
 import functools
 import json
 import logging
@@ -27,7 +26,7 @@ from election.stores.kubernetes.leases import (
 )
 from election.stores.kubernetes.login import Login
 from election.stores.kubernetes.session import VERBS, KubernetesSession, RequestRefused, parse_body, permission_advice
-from election.stores.notifications import HintListener, HintStream
+from election.stores.notifications import HintListener, HintStream, shut_down
 
 log = logging.getLogger("election")
 
@@ -236,8 +235,7 @@ class _WatchStream(HintStream):
 
     def close(self) -> None:
         """End the watch. The reading thread releases the connection, if there is one."""
-        with contextlib.suppress(OSError):
-            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # bypasses TLS, which that thread is using
+        shut_down(self._socket, socket.SHUT_RDWR)
         if not self._reading:
             self._release()
 

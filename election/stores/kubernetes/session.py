@@ -99,7 +99,10 @@ class KubernetesSession:
                     self._login.reject(cluster)  # the cluster's CA may have been rotated
                 raise
 
-            # 3. The error response was read in full, so the connection stays open.
+            # 3. The error response was read in full, so the connection can stay open. But after a 5xx, a new one may
+            # reach another API server.
+            if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                self._disconnect()
             raise self._error(status, message, cluster)
 
     def _error(self, status: int, message: Json, cluster: ClusterAccess) -> StoreUnavailable:
