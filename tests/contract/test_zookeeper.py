@@ -94,6 +94,44 @@ def test_deleted_generation_node_applies_to_connected_clients(zookeeper: ZooKeep
         assert register.generation(register.version("a")) != register.generation(version)
 
 
+@pytest.mark.parametrize("nodes", [["cells"], ["generation"], ["generation", f"generation/{'a' * 32}"]])
+def test_interrupted_first_use_is_completed(zookeeper: ZooKeeper, name: str, nodes: list[str]) -> None:
+    with raw_client(zookeeper) as kazoo, client(f"{zookeeper.url}/{name}") as register:
+        for node in nodes:
+            kazoo.create(f"/{name}/{node}", makepath=True)
+        assert register.swap("a", b"1", None) is not None
+        assert list(register.names()) == ["a"]
+
+
+OUT_OF_DESCRIPTORS = """
+import contextlib, os, resource, sys
+from election import StoreUnavailable, open_register
+
+register = open_register(sys.argv[1])
+register.read("a")
+register.close()
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+taken = []
+with contextlib.suppress(OSError):
+    while True:
+        taken.append(os.dup(2))
+outages = 0
+while True:  # each step of connecting fails in turn
+    try:
+        register.read("a")
+        break
+    except StoreUnavailable as error:
+        assert not error.permanent, error
+        outages += 1
+    os.close(taken.pop())
+assert outages
+"""
+
+
+def test_running_out_of_descriptors_is_an_outage(zookeeper: ZooKeeper) -> None:
+    run(sys.executable, "-c", OUT_OF_DESCRIPTORS, f"{zookeeper.url}/descriptors?timeout={SOON:g}", cwd=ROOT)
+
+
 def test_other_users_are_rejected_permanently(zookeeper: ZooKeeper) -> None:
     with client(f"zookeeper://app:hidden@{zookeeper.address}/users") as register:
         assert register.swap("a", b"1", None) is not None

@@ -147,7 +147,8 @@ class ZooKeeperConnection:
 
     def open(self) -> None:
         """Connect. Raises `StoreUnavailable`."""
-        self.client.start_async()
+        with self.errors():  # kazoo opens a pair of sockets here, which fails if the process is out of descriptors
+            self.client.start_async()
         attempt_has_ended = self._handler.tried.wait(self._timeout)
         if not self.client.connected:
             # If the socket was opened but kazoo gave up without a session, the server has closed it.

@@ -100,11 +100,13 @@ class ZooKeeperRegister(EnsembleRegister[ZooKeeperConnection]):
         """Load the generation, starting a new one if the servers may have been rolled back."""
         client = connection.client
         while True:
-            # 1. Read the generation. At first use, create the store's nodes and read again.
+            # 1. Read the generation. At first use, or if that was interrupted, create the nodes and read again.
             list(connection.wait([client.sync_async(self._root)]))
+            cells_request = client.exists_async(self._cells)  # shares the next request's round trip
             stored = connection.result_or_none(client.get_children_async(self._generation_key, include_data=True))
-            if stored is None:
-                for path in [*_ancestors(self._generation_key), self._generation_key, self._cells]:
+            if stored is None or connection.result_or_none(cells_request) is None:
+                # The generation comes last, because older releases take it as proof that the others exist.
+                for path in [*_ancestors(self._generation_key), self._cells, self._generation_key]:
                     connection.ensure_node(path)
                 continue
 
