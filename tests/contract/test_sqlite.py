@@ -49,6 +49,49 @@ except StoreUnavailable as error:
     assert "disk space" in output
 
 
+REPAIRED_PERMISSIONS = """
+import contextlib, os, sqlite3, sys, tempfile
+from pathlib import Path
+from election import StoreUnavailable, open_register
+from politics.jobs import Queue
+
+def write(url):
+    if sys.argv[1] == "queue":
+        queue = Queue(url)
+        return lambda: queue.put("job")
+    register = open_register(url)
+    return lambda: register.swap(os.urandom(8).hex(), b"", None)
+
+with tempfile.TemporaryDirectory() as folder:
+    write(f"sqlite:///{folder}/imports.db")()  # while every module is still readable
+if os.getuid() == 0:  # permissions do not bind root
+    os.setuid(65534)
+with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+    path = Path(folder, "store.db")
+    if os.fork() == 0:  # leave the WAL and its index behind, as another user's worker would
+        first = write(f"sqlite:///{path}")
+        first()
+        os._exit(0)
+    os.wait()
+    Path(f"{path}-shm").chmod(0o400)
+    attempt = write(f"sqlite:///{path}")
+    try:
+        attempt()
+    except StoreUnavailable as error:
+        print("refused:", error.permanent)
+    Path(f"{path}-shm").chmod(0o600)
+    print("written:", bool(attempt()))
+"""
+
+
+@pytest.mark.parametrize("user", ["register", "queue"])
+def test_repaired_permissions_take_effect_at_the_next_attempt(user: str) -> None:
+    with python(REPAIRED_PERMISSIONS, user) as process:
+        _, output = process.result()
+    assert "refused: True" in output
+    assert "written: True" in output
+
+
 @pytest.mark.parametrize("whole", [True, False])
 def test_all_clients_switch_to_the_new_file_after_deletion(path: Path, register: Register, whole: bool) -> None:
     version = register.swap("a", b"old", None)
