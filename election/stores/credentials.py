@@ -54,6 +54,9 @@ MIN_ECHO_CHARACTERS = 12
 ECHO_PREFIX_CHARACTERS = 24
 """How much of a password to look for in an error message, which may truncate it."""
 
+TOO_MANY_CLIENTS = "too many clients"
+"""Part of a full PostgreSQL's response. It is an outage even beside a refusal, because libpq tries both with and
+without TLS, and the server may allow only one of the two."""
 RDS_PROXY_THROTTLED = "too many competing requests"
 """Part of RDS Proxy's response to a burst of IAM logins. It also says "authentication failed", but is an outage."""
 
@@ -351,7 +354,7 @@ def _describe_rejection(error: Exception, password: str) -> str:
     if len(secret) >= MIN_ECHO_CHARACTERS and secret[:ECHO_PREFIX_CHARACTERS] in str(error):
         return PASSWORD_WAS_QUOTED
     text = " ".join(str(error).split())
-    if RDS_PROXY_THROTTLED in text:
+    if RDS_PROXY_THROTTLED in text or TOO_MANY_CLIENTS in text:
         return ""
     is_refusal = isinstance(error, StoreUnavailable) and error.permanent
     if is_refusal or REJECTION.search(text):

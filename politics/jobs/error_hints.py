@@ -1,6 +1,6 @@
 """Translate database errors into messages that explain the fix."""
 
-from election.stores.credentials import RDS_PROXY_THROTTLED
+from election.stores.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
 from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
 from election.stores.urls import HOSTNAME_MISMATCH_HINT
 from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS
@@ -29,6 +29,7 @@ ERROR_HINTS: dict[str, tuple[str, bool]] = {
     "25006": READ_ONLY,
     "42501": (PERMISSION_HINT, True),
     RDS_PROXY_THROTTLED: ("", False),  # first, because the next entries match it too
+    TOO_MANY_CLIENTS: ("the server has too many clients. Close some, or raise max_connections", False),  # likewise
     RDS_PROXY_WRONG_PASSWORD: ACCESS_DENIED,
     "28P01": ACCESS_DENIED,
     "authentication failed": ACCESS_DENIED,

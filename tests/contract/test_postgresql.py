@@ -17,6 +17,7 @@ from election import Register, StoreUnavailable, open_register
 from election.register import Cell, Swap
 from election.stores.postgresql import notifications
 from election.stores.postgresql.register import _GENERATION
+from politics.jobs import Queue
 from tests.support import warm
 from tests.support.commands import politics
 from tests.support.registers import TIMES, increment, read_error, total, wait_for_cell
@@ -261,15 +262,41 @@ def test_restored_table_starts_a_new_generation(
     assert register.swap(name, b"next", cell.version) is not None
 
 
+def standby_of(primary: PostgreSQLServer) -> PostgreSQLServer:
+    folder = new_folder()
+    primary.run(
+        "pg_basebackup", "-h", "127.0.0.1", "-p", primary.port, "-U", "postgres", "-D", folder, "-R", "-c", "fast",
+        "--no-sync",
+    )  # fmt: skip
+    return PostgreSQLServer(folder=folder)
+
+
+def test_job_queue_skips_standbys_unless_the_user_chooses(
+    postgresql: PostgreSQLServer, database: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def put(url: str) -> None:
+        with Queue(url) as queue:
+            queue.put("job")
+
+    put(postgresql.url_of(database))
+    with standby_of(postgresql) as standby:
+        hosts = f"127.0.0.1:{standby.port},127.0.0.1:{postgresql.port}"
+        url = f"postgresql://postgres@{hosts}/{database}?timeout=10"
+        put(url)
+        put(f"postgresql://postgres@/{database}?host=127.0.0.1,127.0.0.1&port={standby.port},{postgresql.port}")
+        with Queue(standby.url_of(database)) as on_standby:  # a single host may be a standby, for reading
+            until(lambda: on_standby.size() == 3)
+        with pytest.raises(StoreUnavailable, match="read-only"):
+            put(f"{url}&target_session_attrs=any")
+        monkeypatch.setenv("PGTARGETSESSIONATTRS", "any")
+        with pytest.raises(StoreUnavailable, match="read-only"):
+            put(url)
+
+
 def test_standby_is_skipped_and_promotion_starts_a_new_generation(postgresql: PostgreSQLServer, opened, name) -> None:
     primary = opened(postgresql.url)
     old = primary.swap(name, b"replicated", None)
-    folder = new_folder()
-    postgresql.run(
-        "pg_basebackup", "-h", "127.0.0.1", "-p", postgresql.port, "-U", "postgres", "-D", folder, "-R", "-c", "fast",
-        "--no-sync",
-    )  # fmt: skip
-    with PostgreSQLServer(folder=folder) as standby:
+    with standby_of(postgresql) as standby:
         alone = opened(standby.url)
         error = read_error(alone)
         assert "standby" in str(error)
@@ -280,7 +307,7 @@ def test_standby_is_skipped_and_promotion_starts_a_new_generation(postgresql: Po
         query = f"SELECT {_GENERATION} FROM politics_cells LIMIT 1"
         ((before_promotion,),) = standby.sql(query)
         warm.run(
-            [program("pg_ctl"), "promote", "-D", str(folder)], check=True, capture_output=True, cwd="/",
+            [program("pg_ctl"), "promote", "-D", str(standby.folder)], check=True, capture_output=True, cwd="/",
             timeout=DEADLINE, **as_postgres(),
         )  # fmt: skip
         cell = wait_for_cell(alone, name)

@@ -1,20 +1,25 @@
 """Connection settings that a server or proxy rejects, for leases and job queues."""
 
 import contextlib
+import gc
 import socket
 import socketserver
+import ssl
 import struct
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from select import select
 
 import pytest
 
 from election import StoreUnavailable
 from politics.jobs import Queue
+from tests.support.certificates import make_certificates
 from tests.support.queues import create_our_tables, queue_error
 from tests.support.registers import client, permanent_error
 from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.waiting import SOON
 
 pytestmark = pytest.mark.xdist_group("postgresql")
 
@@ -85,6 +90,65 @@ def test_rds_proxy_throttling_is_an_outage_and_its_rejection_a_refusal(
                 with pytest.raises(StoreUnavailable) as caught:
                     use()
                 assert caught.value.permanent == permanent
+
+
+def token() -> str:
+    return "a provider's token"
+
+
+@pytest.mark.parametrize("refusal", ["no pg_hba.conf entry for host", 'Ident authentication failed for user "shop"'])
+@pytest.mark.parametrize("query", ["", f"&credential_provider={__name__}:token"], ids=["password", "provider"])
+def test_full_server_is_an_outage_although_it_refuses_the_attempt_without_tls(
+    tmp_path: Path, refusal: str, query: str
+) -> None:
+    make_certificates(tmp_path)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "server.pem", tmp_path / "server.key")
+
+    def refuse(connection: socket.socket, state: str, message: str) -> None:
+        error = f"SFATAL\0C{state}\0M{message}\0\0".encode()
+        connection.sendall(b"E" + struct.pack("!i", len(error) + 4) + error)
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            asks_for_tls = len(self.request.recv(1 << 16)) == 8
+            if not asks_for_tls:
+                refuse(self.request, "28000", refusal)
+                return
+            self.request.sendall(b"S")
+            with tls.wrap_socket(self.request, server_side=True) as encrypted:
+                encrypted.recv(1 << 16)
+                refuse(encrypted, "53300", "sorry, too many clients already")
+
+    with socketserver.TCPServer(("127.0.0.1", 0), Handler) as listener:
+        threading.Thread(target=listener.serve_forever, args=(0.01,), daemon=True).start()
+        port = listener.server_address[1]
+        url = f"postgresql://shop@127.0.0.1:{port}/shop?gssencmode=disable&sslmode=prefer&timeout={SOON:g}{query}"
+        try:
+            with client(url) as register, Queue(url) as queue:
+                for use in (register.identity, queue.size):
+                    with pytest.raises(StoreUnavailable, match="too many clients") as caught:
+                        use()
+                    assert not caught.value.permanent
+        finally:
+            listener.shutdown()
+
+
+@pytest.mark.parametrize("user", ["register", "queue"])
+def test_login_that_times_out_closes_its_socket(user: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as stalled, contextlib.ExitStack() as stack:
+        url = f"postgresql://shop@127.0.0.1:{stalled.getsockname()[1]}/shop?timeout=0.5"
+        use = stack.enter_context(client(url)).identity if user == "register" else stack.enter_context(Queue(url)).size
+        gc.disable()
+        stack.callback(gc.enable)
+        with pytest.raises(StoreUnavailable) as kept:  # an outage's tracker keeps the error too
+            use()
+        connection, _ = stalled.accept()
+        with connection:
+            connection.settimeout(SOON)
+            while connection.recv(1 << 16):  # times out unless the client has closed it
+                pass
+        assert not kept.value.permanent
 
 
 def test_busy_server_is_not_mistaken_for_such_a_proxy(postgresql: PostgreSQLServer, database: str) -> None:

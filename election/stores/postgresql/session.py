@@ -4,6 +4,7 @@ Messages are never resent. We enforce our own timeouts, because libpq waits unti
 statement is not cancelled: cancelling a commit that is waiting for a replica would acknowledge it unreplicated.
 """
 
+import contextlib
 import os
 import sys
 import time
@@ -15,10 +16,10 @@ from psycopg import generators, pq
 from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from election.errors import StoreUnavailable
-from election.stores.credentials import RDS_PROXY_THROTTLED
+from election.stores.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
 from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
 from election.stores.idle_connection import new_selector
-from election.stores.postgresql.connection_errors import advice_on_settings, describe_endpoint
+from election.stores.postgresql.connection_errors import advice_on_settings, describe_endpoint, hosts_in
 from election.stores.urls import UNESCAPED_PASSWORD_HINT
 
 Row = list[bytes | None]
@@ -46,6 +47,17 @@ def default_settings(given: Iterable[str]) -> Settings:
     if sys.platform == "darwin" and not (set_in_url or set_in_environment):
         return {"gssencmode": "disable"}
     return {}
+
+
+def skip_standbys(settings: Settings) -> dict[str, str]:
+    """Return the setting that makes libpq choose the primary among several hosts, unless the user may have set it."""
+    set_in_url = "target_session_attrs" in settings or "service" in settings
+    set_in_environment = "PGTARGETSESSIONATTRS" in os.environ or "PGSERVICE" in os.environ
+    if set_in_url or set_in_environment or len(hosts_in(settings)) < 2:
+        return {}
+    if pq.version() < 140000:  # `primary` needs libpq 14. This value also turns away a read-only role
+        return {"target_session_attrs": "read-write"}
+    return {"target_session_attrs": "primary"}
 
 
 def parse(url: str) -> Settings:
@@ -115,7 +127,8 @@ class PostgreSQLSession:
         try:
             steps = generators.connect(make_conninfo("", **settings, **default_settings(settings)))
             no_socket_yet = -1
-            self._pg: pq.abc.PGconn = _wait(steps, no_socket_yet, time.monotonic() + connect)
+            with contextlib.closing(steps):  # or a login that timed out keeps its socket until a garbage collection
+                self._pg: pq.abc.PGconn = _wait(steps, no_socket_yet, time.monotonic() + connect)
         except (psycopg.Error, OSError) as exc:
             raise _unavailable(exc, settings) from exc
         self._notified = set[str]()
@@ -232,7 +245,7 @@ def _unavailable(exc: Exception, settings: Settings) -> StoreUnavailable:
     message = exc.diag.message_primary if isinstance(exc, psycopg.Error) else None  # without the statement
     text = " ".join((message or str(exc)).split()) or type(exc).__name__
     state = getattr(exc, "sqlstate", None)
-    if RDS_PROXY_THROTTLED in text:
+    if RDS_PROXY_THROTTLED in text or TOO_MANY_CLIENTS in text:
         permanent = False
     elif state:
         permanent = state.startswith((*_PERMANENT_STATES, *_NOT_POSTGRESQL))
