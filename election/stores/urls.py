@@ -45,6 +45,9 @@ _ADDRESS_PREFIX = re.compile(r"(?<![^\s,;])(?:memcached|inet|tcp):(?!\d+:)(?=[^\
 The lookaheads require `host:port` to follow. In `memcached:11211` and `memcached:11211:2`, `memcached` is the host.
 """
 
+_COMMENT = re.compile(r"\s#(?:\s|[^#/\\.]*$)")
+"""The start of `# production` or `#production`, but not the `#` in a path such as `Shop #2/leases.db`."""
+
 _CLUSTER_ENDPOINT = re.compile(r"(?<![\w-])[\w-]+\.\w+\.cfg\.(?!\d+\.)[\w.-]+\.amazonaws\.com")
 """The configuration endpoint of an ElastiCache cluster. Node endpoints have a number after `cfg`."""
 _SERVERLESS = re.compile(r"(?<![\w.-])[\w.-]+\.serverless\.\w+\.cache\.amazonaws\.com", re.I)
@@ -55,19 +58,33 @@ def trim_url(url: str) -> str:
     """Remove the quotes and spaces that an env file leaves around a URL.
 
     Final spaces stay, with a warning, where they are part of a name that may already hold data: a key prefix, or an
-    SQLite file that exists.
+    SQLite file that exists. So does a comment.
     """
     text = strip_quotes(url).lstrip().rstrip("\t\r\n")
+    _warn_about_comment(text)
     if text == text.rstrip():
         return text
     file = re.fullmatch(r"sqlite[\w+]*:/{0,3}(.*)", text, re.I)
     ends_in_file = file and os.path.isfile(os.path.expanduser(file[1]))
-    has_path = "/" in text.rpartition("://")[2]
-    ends_in_prefix = text.lower().startswith(("etcd", "zookeeper")) and has_path and "?" not in text
-    if not (ends_in_file or ends_in_prefix):
+    if not (ends_in_file or _ends_in_key_prefix(text)):
         return text.rstrip()
     warn_once(log, "store URL %r ends in a space, so it is another store than the URL without it", str(redacted(text)))
     return text
+
+
+def _warn_about_comment(url: str) -> None:
+    """Warn if a comment that an env file has left after a URL changes its key prefix or its file name."""
+    comment = _COMMENT.search(url)
+    if not comment:
+        return
+    if url.lower().startswith("sqlite") or _ends_in_key_prefix(url[: comment.start()]):
+        shown = str(redacted(url))
+        warn_once(log, "store URL %r ends in a comment, so it is another store than the URL without it", shown)
+
+
+def _ends_in_key_prefix(url: str) -> bool:
+    has_path = "/" in url.rpartition("://")[2]
+    return url.lower().startswith(("etcd", "zookeeper")) and has_path and "?" not in url
 
 
 def split_url(url: str) -> SplitResult:

@@ -11,6 +11,7 @@ from discovery.remote.auth import SharedKey, configured_key
 from election import BadPolicy, BadStoreURL, open_register
 from election.durations import to_seconds
 from election.stores import public_url
+from election.stores.urls import trim_url
 from politics.jobs.database import Database
 from politics.settings import find_store, heartbeat, interfaces
 from politics.worker.cron.schedule import cron_schedule
@@ -49,6 +50,30 @@ def test_final_space_stays_where_data_may_exist(url: str, tmp_path: Path, caplog
     url = url.format(folder=tmp_path)
     assert public_url(open_register(url)) == url
     assert "ends in a space" in caplog.text
+
+
+@pytest.mark.parametrize("comment", [" # production", "\t#production", "  # see https://wiki.example.com/?page=1"])
+@pytest.mark.parametrize("url", ["sqlite:///{folder}/app.db", "etcd://localhost/shop", "zookeeper://localhost/shop"])
+def test_comment_stays_with_a_warning(url: str, comment: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    url = url.format(folder=tmp_path) + comment
+    assert trim_url(url) == url
+    assert "comment" in caplog.records[-1].getMessage().replace(str(tmp_path), "")
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "sqlite:////srv/Shop #2/leases.db",
+        "sqlite:///leases #2.db",
+        "sqlite:///leases#2",
+        "etcd://localhost # same/store",
+        "zookeeper://localhost/shop?timeout=2 # same store",
+        "postgresql://app:pass # word@localhost/shop",
+    ],
+)
+def test_hash_that_selects_no_other_store_gets_no_warning(url: str, caplog: pytest.LogCaptureFixture) -> None:
+    assert trim_url(url) == url
+    assert "comment" not in caplog.text
 
 
 @pytest.mark.parametrize(
