@@ -26,7 +26,7 @@ def forget_cached_rows(scheduler: Any) -> None:
     """Make django-celery-beat's scheduler read its rows again. It does not notice the runs that another beat saves."""
     module = sys.modules.get(_MODULE)
     if module is not None and isinstance(scheduler, module.DatabaseScheduler):
-        sys.modules["django.db"].connections.close_all()  # a standby's connection may have died while it was idle
+        close_django_connections()  # a standby's connection may have died while it was idle
         scheduler._initial_read = True
 
 
@@ -36,6 +36,17 @@ def database_errors() -> tuple[type[Exception], ...]:
         return ()
     database = sys.modules["django.db"]
     return database.OperationalError, database.InterfaceError
+
+
+def is_django_error(exc: BaseException | None) -> bool:
+    """Return whether an exception comes from Django's database, with or without django-celery-beat."""
+    database = sys.modules.get("django.db")
+    return database is not None and isinstance(exc, database.Error)
+
+
+def close_django_connections() -> None:
+    """Make Django reconnect. Outside a request, it never replaces a broken connection."""
+    sys.modules["django.db"].connections.close_all()
 
 
 def saved_run(entry: Any) -> datetime:

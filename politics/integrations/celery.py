@@ -11,10 +11,11 @@ Requires the `celery` extra. All app settings are optional:
   entry. Defaults to three lease TTLs, and at least a minute.
 - `politics_beat_scheduler`: the scheduler that supplies the entries, such as `django`. Defaults to the app's
   `beat_scheduler`, or else Celery's in-memory one. Its own last-run times are ignored (see `beat_record`), except
-  django-celery-beat's (see `beat_rows`).
+  django-celery-beat's (see `beat_rows`). Each tick goes through its `apply_entry` (see `beat_delivery`).
 """
 
 import contextlib
+import functools
 import logging
 import signal
 import threading
@@ -50,13 +51,25 @@ from election.errors import BadRecord
 from election.register import Hints
 from election.retries import LogThrottle
 from election.rules import View
-from election.term import Note
+from election.term import Note, metadata_at
 from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime
+from politics.integrations.beat_broker import Broker, SendLater
+from politics.integrations.beat_delivery import Delivery
 from politics.integrations.beat_record import Position, last_of_interval
-from politics.integrations.beat_rows import database_errors, forget_cached_rows, is_row, save_run
+from politics.integrations.beat_rows import (
+    close_django_connections,
+    database_errors,
+    forget_cached_rows,
+    is_django_error,
+    is_row,
+    save_run,
+)
+from politics.integrations.health import SERVER_RESTART_SECONDS, IntegrationHealth
+from politics.runtime.error_text import mask_passwords, summarize
 from politics.runtime.time_limits import describe_stack
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
+from politics.worker.streak import FailureStreak
 
 log = logging.getLogger("politics")
 
@@ -141,6 +154,8 @@ class LeaderScheduler(Scheduler):
 
     - A broker outage loses no ticks. An entry that cannot be sent is logged and skipped; if the broker rejects it, it
       first blocks the others for one lease. A beat that hangs hands over after a minute.
+    - If the broker rejects a later message of a tick, or `apply_entry` raises a database error of Django before it has
+      sent anything, `apply_entry` is called once more. After any other error of `apply_entry`, the tick is skipped.
     - A new leader sends nothing until it has read django-celery-beat's database.
     - During a store outage, at most one tick is sent. If the record and the leader are both lost, the last 0.25 s of
       ticks are resent. If all beats restarted too, they start from scratch.
@@ -162,7 +177,7 @@ class LeaderScheduler(Scheduler):
             raise BadPolicy("politics_catch_up must be a duration, not None")
         self._catch_up = to_seconds(catch_up, "politics_catch_up", maximum=YEAR_SECONDS)
         self._inner = _inner_scheduler_class(conf)(app=app, lazy=lazy, **options)
-        self._inner.connection = _connection_with_timeouts(app, max(BROKER_TIMEOUT_SECONDS, self._policy.ttl))
+        self._politics_broker = Broker(self._inner, max(BROKER_TIMEOUT_SECONDS, self._policy.ttl), OperationalError)
         super().__init__(app, max_interval=self._inner.max_interval, lazy=True)
         group = conf.get("politics_group") or f"{app.main or 'celery'}.beat"
         self._register = find_store(conf.get("politics_store")).shard(group)
@@ -172,10 +187,17 @@ class LeaderScheduler(Scheduler):
         self._hints: Hints | None = None
         self._clock = SystemClock()
         self._log_throttle = LogThrottle(log, self._clock)
-        self._rejected_since: dict[str, float] = {}  # per entry, when the broker started rejecting its tasks
+        self._rejected_since: dict[str, float] = {}  # per entry, since when it has failed with errors worth a retry
         self._ticking = False  # whether `tick` is running
         self._unwritten = False  # whether the last send is not yet in the record
-        self._last_tick_at = 0.0  # when `tick` was last called; `_watch` reads it to detect a hang
+        self._last_tick_at = 0.0  # when `tick` was last called or sent a message; `_watch` reads it to detect a hang
+        # Applications subclass this class, so new attributes have a prefix.
+        self._politics_streak = FailureStreak(self._clock)
+        self._politics_health = IntegrationHealth(self._politics_streak, self._clock, SERVER_RESTART_SECONDS)
+        self._politics_is_delayed = False  # whether this beat has failed to send, and no beat has made progress since
+        self._politics_uses_apply_entry = not _overrides_tick(type(self._inner))
+        if not lazy and not self._politics_uses_apply_entry:
+            _warn_of_tick_override(group, type(self._inner))
 
     @property
     def schedule(self) -> Any:
@@ -239,7 +261,11 @@ class LeaderScheduler(Scheduler):
                 log.error("%s: %s", self._candidate.name, exc)
             threading.Event().wait(self._policy.poll)
             return None
-        log.info("%s: this beat is the leader (fence %d)", term.name, term.fence)
+        level = (
+            logging.DEBUG if self._politics_is_delayed else logging.INFO
+        )  # during a delay, each retry is an election
+        log.log(level, "%s: this beat is the leader (fence %d)", term.name, term.fence)
+        self._politics_streak.start()
         threading.Thread(target=self._watch, args=(term, threading.get_ident()), daemon=True).start()
         self._unwritten = False
         forget_cached_rows(self._inner)
@@ -260,7 +286,11 @@ class LeaderScheduler(Scheduler):
 
         Return None to wait, or else the function that supplies the metadata for each write of the record.
         """
+        known = self._agenda.position
         self._agenda.learn(Position.read(view.record.note) if view.record else None)
+        if self._agenda.position != known:
+            self._politics_end_delay("another beat has taken over")
+        self._politics_streak.inherit(view.record)
         if self._agenda.position is None and view.record is not None:
             # The record has no position, so it may be the vacant one that replaces a lost record. Other beats may still
             # remember the position, so give them one lease TTL to win first. That is unnecessary if the store is
@@ -271,7 +301,7 @@ class LeaderScheduler(Scheduler):
                 return None
         return self._metadata
 
-    def _metadata(self, _now: float) -> Mapping[str, Any]:
+    def _metadata(self, now: float) -> Mapping[str, Any]:
         """Return the metadata for every write of the record.
 
         If no position is known, the schedule starts with the write that takes the lease. Renewals run on another
@@ -279,7 +309,7 @@ class LeaderScheduler(Scheduler):
         """
         if self._agenda.position is None:
             self._agenda.position = Position.first(_wall_microseconds())
-        return self._agenda.position.note()
+        return metadata_at(self._politics_streak.around(self._agenda.position.note()), now)
 
     def _warn_if_clock_lags(self) -> None:
         position = self._agenda.position
@@ -309,7 +339,7 @@ class LeaderScheduler(Scheduler):
             log.warning("%s: this beat is now a standby: %s", term.name, term.reason)
             self._step_back()
             return
-        outage_errors: tuple[type[Exception], ...] = (OperationalError, *database_errors())
+        outage_errors: tuple[type[Exception], ...] = (SendLater, OperationalError, *database_errors())
         try:
             if self._unwritten:
                 term.proclaim(self._metadata)
@@ -318,7 +348,9 @@ class LeaderScheduler(Scheduler):
             if not isinstance(entry_or_seconds, float):
                 self._send(term, entry_or_seconds)
                 self._log_throttle.clear()
+                self._politics_end_delay("this beat is the leader")
                 return
+            self._politics_end_delay("this beat is the leader")
             wait = entry_or_seconds
         except LeadershipLost:
             return
@@ -327,6 +359,8 @@ class LeaderScheduler(Scheduler):
             wait = self._policy.retry_every
         except outage_errors as exc:
             self._log_delay(exc)
+            self._politics_is_delayed = True
+            self._politics_health.blocked(f"cannot send: {mask_passwords(str(exc))}")
             self._step_back()  # the tick is still unsent, and another beat may reach the broker or the database
             return
         if self._inner.should_sync():
@@ -342,14 +376,22 @@ class LeaderScheduler(Scheduler):
         if self._log_throttle.due(type(exc).__name__):
             log.warning("%s: sending is delayed: %s", self._candidate.name, exc)
 
+    def _politics_end_delay(self, how: str) -> None:
+        """Note that some beat has made progress, so that the next outage counts from its own start."""
+        self._politics_health.idle()
+        if self._politics_is_delayed:
+            self._politics_is_delayed = False
+            self._log_throttle.clear()
+            log.info("%s: the delay is over, and %s", self._candidate.name, how)
+
     def _send(self, term: LeaseTerm, entry: Any) -> None:
-        """Send one tick of the current batch.
+        """Send one tick of the current batch. After an exception, the tick counts as unsent.
 
         Raises:
-            LeadershipLost: the term has ended, and nothing was sent.
-            OperationalError: the broker is unreachable or rejected the task. The tick remains unsent.
+            LeadershipLost: the term has ended.
+            SendLater: a retry may succeed, for example because the broker is unreachable.
         """
-        producer = _connect(self._inner)
+        producer = self._politics_broker.connect()
         with _deferring_signals():
             term.check()
             position = self._agenda.position
@@ -357,8 +399,7 @@ class LeaderScheduler(Scheduler):
             if self._is_too_late(entry, position.at):
                 log.info("%s: skipping %s, which is too late", term.name, entry.name)
             else:
-                self._apply(entry, producer, self._agenda.tick_of(entry))
-                log.info("%s: sent %s (%s)", term.name, entry.name, entry.task)
+                self._politics_deliver(term, entry, producer)
                 self._agenda.reserved(self._reserve(entry, to_datetime(position.at, UTC)))
             self._agenda.sent()
             self._unwritten = True
@@ -371,39 +412,73 @@ class LeaderScheduler(Scheduler):
             tick += timedelta(seconds=1)  # a search from the event itself may find it again, microseconds later
         return save_run(self._inner, entry, tick)
 
-    def _apply(self, entry: Any, producer: Any, tick: datetime) -> None:
-        """Publish a task. Its `politics_tick` header is the tick's time, which is the same for a duplicate.
-
-        Raises:
-            OperationalError: a retry may succeed.
-        """
-        options = entry.options
-        try:
-            headers = {**(options.get("headers") or {}), "politics_tick": tick.isoformat()}
-            entry.options = {"retry": False, **options, "headers": headers}
-            with denied_join_result():  # do not subscribe to the result: that may block, and beat never reads it
-                self._inner.apply_async(entry, producer=producer, advance=False)
-            self._rejected_since.pop(entry.name, None)
-        except Exception as exc:
-            cause = exc.__context__ if isinstance(exc, SchedulingError) else exc
-            self._raise_if_transient(entry.name, cause)
-            # Celery also continues after such an error.
-            log.exception("%s: skipping %s: %s", self._candidate.name, entry.name, exc)
-        finally:
-            entry.options = options
-
-    def _raise_if_transient(self, name: str, exc: BaseException | None) -> None:
-        """Raise `OperationalError` if the broker is unreachable, or has rejected this entry for less than one TTL."""
-        connection = self._inner.connection
-        if not isinstance(exc, _broker_errors(connection)):
+    def _politics_deliver(self, term: LeaseTerm, entry: Any, producer: Any) -> None:
+        """Have the wrapped scheduler publish a tick, and report the result. Raises what `_send` does."""
+        guard = functools.partial(self._politics_guard_message, term, entry.name)
+        delivery = Delivery(self._inner, producer, self._agenda.tick_of(entry), guard)
+        delivery.run(entry, use_apply_entry=self._politics_uses_apply_entry)
+        error = delivery.uncaught_error or delivery.send_error
+        if error:
+            self._politics_retry_or_skip(entry.name, delivery, error)
             return
-        _disconnect(self._inner)
-        with connection.clone() as another:
-            another.ensure_connection(max_retries=1, interval_start=0)  # raises if the broker is unreachable
+        self._rejected_since.pop(entry.name, None)
+        self._politics_health.handled()
+        if delivery.sent:
+            log.info("%s: sent %s (%s)", term.name, entry.name, entry.task)
+        else:
+            log.info("%s: passed %s to apply_entry, which did not call apply_async", term.name, entry.name)
+
+    @contextlib.contextmanager
+    def _politics_guard_message(self, term: LeaseTerm, name: str, delivery: Delivery) -> Iterator[None]:
+        """Surround each call of `apply_async`, and end the delivery if the lease is lost or a retry may succeed."""
+        if not term.valid:  # a request to hand over waits for the end of the tick, which the successor would repeat
+            raise LeadershipLost(f"{term.name}: {term.reason}")
+        try:
+            with denied_join_result():  # do not subscribe to the result: that may block, and beat never reads it
+                yield
+        except Exception as exc:
+            cause = _cause(exc)
+            if isinstance(cause, self._politics_broker.errors):
+                self._politics_broker.check_reachable()
+                # A retry repeats the tick's earlier messages, so there is only one if any has been sent.
+                patience = 0.0 if delivery.sent else self._policy.ttl
+                if self._politics_may_retry(name, patience):
+                    self._politics_broker.disconnect()
+                    raise SendLater(f"{name}: {cause}") from exc
+            raise
+        finally:
+            self._last_tick_at = self._clock.now()  # a tick with many messages is not a hang
+
+    def _politics_may_retry(self, name: str, patience: float) -> bool:
+        """Return whether this is an entry's first failure in a row, or within `patience` seconds of that."""
         now = self._clock.now()
-        rejected_since = self._rejected_since.setdefault(name, now)
-        if now < rejected_since + self._policy.ttl:
-            raise OperationalError(f"{name}: {exc}") from exc
+        if name not in self._rejected_since:
+            self._rejected_since[name] = now
+            return True
+        return now < self._rejected_since[name] + patience
+
+    def _politics_retry_or_skip(self, name: str, delivery: Delivery, error: Exception) -> None:
+        """Raise `SendLater` if the error that ended a delivery is worth a retry, or else report a skipped tick."""
+        cause = _cause(error)
+        if is_django_error(cause):
+            close_django_connections()
+            has_called_apply_async = delivery.sent or delivery.send_error
+            if not has_called_apply_async and self._politics_may_retry(name, patience=0.0):
+                raise SendLater(f"{name}: {cause}") from error
+        is_broker_error = isinstance(cause, self._politics_broker.errors)
+        if is_broker_error:
+            self._politics_broker.disconnect()
+
+        what = f"part of {name}" if delivery.sent else name
+        # If `apply_entry` has caught the error, it has logged the traceback.
+        log.error("%s: skipping %s: %s", self._candidate.name, what, error, exc_info=delivery.uncaught_error)
+        problem = f"skipped {what}: {summarize(cause)}"
+        # Celery wraps the broker's socket errors, so a bare `OSError` comes from the application.
+        is_refused = is_broker_error and error is delivery.send_error and not isinstance(cause, OSError)
+        if is_refused:
+            self._politics_health.gave_up(problem)
+        else:
+            self._politics_health.skipped(problem)
 
     def _is_too_late(self, entry: Any, at: int) -> bool:
         deadline = self.app.conf.beat_cron_starting_deadline
@@ -414,61 +489,12 @@ class LeaderScheduler(Scheduler):
         )
 
 
-def _connection_with_timeouts(app: Any, seconds: float) -> Any:
-    """Return a broker connection with socket timeouts, unless the app configures its own.
-
-    Celery's default would block forever while this beat keeps the lease.
-    """
-    connection = app.connection_for_write()
-    names = {"redis": ("socket_timeout",), "py-amqp": ("read_timeout", "write_timeout")}
-    options = dict.fromkeys(names.get(connection.transport.driver_name, ()), seconds)
-    return app.connection_for_write(transport_options=options | app.conf.broker_transport_options)
-
-
-def _broker_errors(connection: Any) -> tuple[type[Exception], ...]:
-    return OperationalError, *connection.connection_errors, *connection.channel_errors
-
-
-def _connect(scheduler: Any) -> Any:
-    """Return the scheduler's producer, once the broker has responded on its connection.
-
-    Raises:
-        OperationalError: the broker is unreachable, or does not let us in.
-    """
-    connection = scheduler.connection
-    try:
-        connection.ensure_connection(max_retries=1, interval_start=0)
-        producer = scheduler.producer
-        driver = connection.transport.driver_name
-        ping_with_reconnect = connection.ensure(
-            producer, lambda: _ping_broker(driver, producer.channel), max_retries=1, interval_start=0
-        )
-        ping_with_reconnect()
-    except _broker_errors(connection) as exc:
-        _disconnect(scheduler)
-        raise OperationalError(str(exc)) from exc
-    return producer
-
-
-def _disconnect(scheduler: Any) -> None:
-    """Drop the connection and the cached producer after an error.
-
-    The producer would keep its closed channel for good. The connection may lead to a server that has become a replica.
-    """
-    scheduler.connection.collect()
-    vars(scheduler).pop("producer", None)
-
-
-def _ping_broker(driver: str, channel: Any) -> None:
-    """Check that the broker responds before sending a task.
-
-    A write to a dead connection would count as sent. A stalled broker could also accept an unconfirmed task, and every
-    retry of it, when it resumes.
-    """
-    if driver == "redis":
-        channel.client.ping()
-    elif driver == "py-amqp":
-        channel.basic_qos(prefetch_size=0, prefetch_count=0, a_global=False)  # AMQP has no ping; this sets no limit
+def _cause(error: Exception) -> BaseException:
+    """Return the error that `apply_async` has wrapped, or else `error` itself."""
+    wrapped = error.__context__
+    if wrapped is not None and isinstance(error, SchedulingError):
+        return wrapped
+    return error
 
 
 def _inner_scheduler_class(conf: Any) -> Any:
@@ -491,6 +517,28 @@ def _inner_scheduler_class(conf: Any) -> Any:
         if _is_leader_scheduler(wrapped) or wrapped is PersistentScheduler:
             return Scheduler
     return wrapped
+
+
+def _overrides_tick(wrapped: type) -> bool:
+    """Return whether a scheduler has its own `tick`, which we cannot call, because it would send tasks as well.
+
+    Its `apply_entry` is then unsafe too: it may check a lock that `tick` takes. RedBeat's `tick` never calls it, so
+    Sentry, which also patches RedBeat's `apply_async`, would check in twice.
+    """
+    # Comparing the methods would not do, because ddtrace replaces Celery's own with a descriptor.
+    owner = next((base for base in wrapped.__mro__ if "tick" in vars(base)), Scheduler)
+    return owner is not Scheduler
+
+
+def _warn_of_tick_override(group: str, wrapped: type) -> None:
+    text = f"{wrapped.__name__} overrides tick(), so neither its tick() nor its apply_entry() is called"
+    is_redbeat = any(base.__module__ == "redbeat.schedulers" for base in wrapped.__mro__)
+    if not is_redbeat:  # its `tick` is not the application's to move
+        text += (
+            "; if you need them, for example for a liveness file or Sentry's check-ins, move tick() to a subclass of "
+            "LeaderScheduler, and start beat with that class"
+        )
+    log.warning("%s: %s", group, text)
 
 
 def _is_leader_scheduler(scheduler: Any) -> bool:

@@ -1,0 +1,86 @@
+"""A beat's connection to its broker, which is checked before each tick and replaced after an error."""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+
+class SendLater(Exception):
+    """The tick is still unsent, and a retry may succeed."""
+
+
+class Broker:
+    """Gives a Celery scheduler a connection with socket timeouts, unless the app configures its own. Does no I/O.
+
+    Celery's default would block forever while this beat keeps the lease.
+
+    Args:
+        scheduler: the scheduler that sends the tasks.
+        timeout: the broker's response timeout in seconds.
+        wrapped_error: the exception in which Celery wraps most errors of the broker's client.
+    """
+
+    def __init__(self, scheduler: Any, timeout: float, wrapped_error: type[Exception]) -> None:
+        app = scheduler.app
+        driver = app.connection_for_write().transport.driver_name
+        names = {"redis": ("socket_timeout",), "py-amqp": ("read_timeout", "write_timeout")}
+        options = dict.fromkeys(names.get(driver, ()), timeout)
+        scheduler.connection = app.connection_for_write(transport_options=options | app.conf.broker_transport_options)
+        self._scheduler = scheduler
+        self._wrapped_error = wrapped_error
+
+    @property
+    def errors(self) -> tuple[type[Exception], ...]:
+        """The exceptions that the broker can cause."""
+        connection = self._scheduler.connection
+        return self._wrapped_error, *connection.connection_errors, *connection.channel_errors
+
+    def connect(self) -> Any:
+        """Return the scheduler's producer, once the broker has responded on its connection.
+
+        Raises:
+            SendLater: the broker is unreachable, or does not let us in.
+        """
+        connection = self._scheduler.connection
+        with self._expecting_outage():
+            connection.ensure_connection(max_retries=1, interval_start=0)
+            producer = self._scheduler.producer
+            driver = connection.transport.driver_name
+            ping_with_reconnect = connection.ensure(
+                producer, lambda: _ping(driver, producer.channel), max_retries=1, interval_start=0
+            )
+            ping_with_reconnect()
+        return producer
+
+    def check_reachable(self) -> None:
+        """Raise `SendLater` unless the broker accepts a new connection."""
+        with self._expecting_outage(), self._scheduler.connection.clone() as another:
+            another.ensure_connection(max_retries=1, interval_start=0)
+
+    def disconnect(self) -> None:
+        """Drop the connection and the cached producer after an error.
+
+        The producer would keep its closed channel for good, and the server may have become a read-only replica.
+        """
+        self._scheduler.connection.collect()
+        vars(self._scheduler).pop("producer", None)
+
+    @contextlib.contextmanager
+    def _expecting_outage(self) -> Iterator[None]:
+        try:
+            yield
+        except self.errors as exc:
+            self.disconnect()
+            raise SendLater(str(exc)) from exc
+
+
+def _ping(driver: str, channel: Any) -> None:
+    """Check that the broker responds before sending a task.
+
+    A write to a dead connection would count as sent. A stalled broker could also accept an unconfirmed task, and every
+    retry of it, when it resumes.
+    """
+    if driver == "redis":
+        channel.client.ping()
+    elif driver == "py-amqp":
+        channel.basic_qos(prefetch_size=0, prefetch_count=0, a_global=False)  # AMQP has no ping; this sets no limit
