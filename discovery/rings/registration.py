@@ -103,7 +103,7 @@ class Registration:
         return self._registered.wait(total_seconds(timeout, "timeout", error=BadTime))
 
     def close(self) -> None:
-        """Remove the service from the ring, and stop."""
+        """Remove the service from the ring, and stop. If the ring is unreachable, the tuple expires within `period`."""
         self._stopped.set()
         membership = self._membership  # read once, because the background thread may clear it
         if membership is not None:
