@@ -15,6 +15,7 @@ import pytest
 from celery import Celery, Task
 from celery.beat import BeatLazyFunc, Scheduler
 from celery.result import EagerResult
+from celery.signals import before_task_publish
 
 from election import look
 from election.clock import SystemClock
@@ -25,8 +26,9 @@ from politics.health.verdict import Evidence, Severity, verdict, worst_level
 from politics.integrations import celery as politics_celery
 from politics.integrations.celery import LeaderScheduler
 from tests.support.servers.proxy import Proxy
+from tests.support.servers.rabbitmq import RabbitMQ
 from tests.support.servers.redis import RedisServer
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 STEP = timedelta(seconds=0.2)
 
@@ -120,6 +122,32 @@ def test_beat_follows_a_failover_of_its_broker(make_beat: MakeBeat, broker: Redi
         address.target = successor.port
         send_more(beat, successor)
         assert_each_tick_once(successor.tasks())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("confirm", "lost"), [(True, 0), (False, 1)], ids=["with confirms", "without"])
+def test_task_that_rabbitmq_never_reads_needs_publisher_confirms(make_beat: MakeBeat, confirm: bool, lost: int) -> None:
+    """The broker answers the ping before the second tick, and then reads nothing more from that connection."""
+    ticks: list[str] = []
+
+    def before_publish(headers: dict[str, Any], **_: object) -> None:
+        ticks.append(headers["politics_tick"])
+        if len(ticks) == 2:
+            proxy.forget()
+
+    with RabbitMQ() as rabbitmq, Proxy(rabbitmq.port) as proxy, contextlib.ExitStack() as stack:
+        before_task_publish.connect(before_publish)
+        stack.callback(before_task_publish.disconnect, before_publish)
+        beat = make_beat(
+            broker_url=f"amqp://127.0.0.1:{proxy.port}",
+            broker_transport_options={"confirm_publish": confirm},
+            politics_lease_ttl=STEADY_TTL,
+        )
+        tick_until(beat, lambda: len(ticks) >= 4)
+        beat.close()
+        channel = stack.enter_context(rabbitmq.connection()).channel()
+        arrived = [until(lambda: channel.basic_get("celery")).headers["politics_tick"] for _ in range(3)]
+    assert arrived[1] == ticks[1 + lost]
 
 
 class Tenants(Scheduler):
