@@ -39,7 +39,7 @@ def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float,
             return Recency(None, "The store has no record of a run. It may have been restarted.")
         is_worker_without_runs = has_members and not status.has_runs  # its record may look like a lock's
         if status.kind is JobKind.CONTINUOUS or is_worker_without_runs:
-            return _first_of(problems, Reason.FAILING) or _led_since(status, earliest)
+            return _first_of(problems, Reason.FAILING) or _led_since(status, problems, earliest)
     level, text = _succeeded_since(status, earliest)
     if level is Severity.CRITICAL and status.hook_error:
         text += f" A run does not count as a success after {status.hook_error}."
@@ -64,9 +64,12 @@ def _first_of(problems: Sequence[Problem], *reasons: Reason) -> Recency | None:
     return None
 
 
-def _led_since(status: LeaseStatus, earliest: float) -> Recency:
+def _led_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float) -> Recency:
     if status.written < earliest:
         return Recency(Severity.CRITICAL, "It has had no leader in that time.")
+    failed = _first_of(problems, Reason.FAILED)
+    if failed and status.failures.count > 1:  # a beat that cannot send stays at two failures for its first 30 s
+        return failed
     return Recency(Severity.OK, "It runs continuously, and has had a leader in that time.")
 
 

@@ -68,6 +68,11 @@ def test_ran_within_rejects_a_continuous_job_that_keeps_failing(failures: int, s
         assert check_recent_runs([sample(NOON)], 3600.0)[0] is status
 
 
+@pytest.mark.parametrize(("failures", "status"), [(1, Status.OK), (2, Status.WARNING)])
+def test_ran_within_warns_of_a_continuous_job_from_its_second_failure(failures: int, status: Status) -> None:
+    assert check_recent_runs([row(**CONTINUOUS, failures=failures)(NOON)], 3600.0)[0] is status
+
+
 @pytest.mark.parametrize(
     ("found", "after", "status", "text"),
     [
