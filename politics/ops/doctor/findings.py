@@ -120,7 +120,10 @@ def check_peers(peers: Sequence[Peer], ours: Mapping[str, str], error: str = "")
 
 def _split_remedy(members: Sequence[Peer]) -> str:
     if have_one_url(members):
-        join = "their URL leads to a different store on each host: if they are one deployment, use one server"
+        join = (
+            "their URL leads to a different store on each host: if they are one deployment, use one server and one "
+            "schema; after a database failover, stop the old primary"
+        )
     else:
         join = "if they are one deployment, give them the same store URL"
     return f"{join}; if one is staging or a laptop, {PREFIX_ADVICE}"
