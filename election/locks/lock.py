@@ -297,7 +297,8 @@ class ReadWriteLock:
     larger than the tokens of earlier readers, and smaller than the tokens of later ones.
 
     A writer usually starts as soon as the last reader leaves. It waits one extra `ttl` if a reader died, the store
-    lost the record, or there were more than 16 concurrent readers.
+    lost the record, or there were more than 16 concurrent readers. It does so even beyond a `timeout` of at least half
+    the `ttl`. With a shorter one, it can then fail for as long as readers keep coming.
 
     Args:
         name, store, ttl, timeout: as for `Lock`.

@@ -151,6 +151,26 @@ def test_failing_workers_run_again_after_the_store_restarts_empty(hosts: int) ->
     assert len(successes) >= 3
 
 
+@pytest.mark.parametrize("hosts", [1, 2])
+@pytest.mark.parametrize("deadline", [0.5, 3])
+def test_head_start_of_a_scheduler_ends_before_the_deadline(hosts: int, deadline: float) -> None:
+    jobs = Scheduler("shop")
+    attempts: list[datetime | None] = []
+
+    @jobs.every(INTERVAL, deadline=deadline)
+    def poll_prices(term: Term) -> None:
+        attempts.append(term.tick)
+        raise ConnectionError("the database is down")
+
+    with Rehearsal() as test:
+        if hosts == 1:
+            jobs.start()
+        else:
+            test.two_workers(jobs)
+        test.clock.advance(20.5 * INTERVAL)
+    assert len(attempts) == 20
+
+
 def test_head_start_of_a_scheduled_worker_ends_before_the_deadline() -> None:
     """The next tick is due a second after each failure, so it falls into the head start."""
     started: list[datetime] = []
