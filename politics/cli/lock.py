@@ -5,7 +5,7 @@ import signal
 import sys
 import time
 from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated, Any, Self
 
 import typer
 
@@ -58,6 +58,10 @@ class _LockSignals(SignalQueue):
     """A signal queue that remembers a request to stop, also after the signal was forwarded to the command."""
 
     stop_requested = False
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        return self
 
     def put(self, number: int) -> None:
         if number and signal.Signals(number).name in STOP_SIGNALS:  # 0 is a plain wake-up
