@@ -346,14 +346,18 @@ def _is_listening_with_backlog(row: list[str]) -> bool:
 
 
 def _call(check: Callable[[], object]) -> str:
+    is_passing = False
     try:
         result = check()
+        is_passing = result is None or bool(result)
     finally:
-        close_broken_connections()  # this queries the database too, so it counts toward the check's timeout
+        # A check can fail without an error that Django sees, as with `connection.is_usable()`.
+        # This queries the database too, so it counts toward the check's timeout.
+        close_broken_connections(test_all=not is_passing)
     if inspect.iscoroutine(result):  # it is truthy, so it would always pass
         result.close()
         return "the check returned a coroutine, but must be synchronous"
-    if result is None or result:
+    if is_passing:
         return ""
     return f"the check returned {result!r}"
 

@@ -19,13 +19,18 @@ _POSTGRESQL_FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR
 _latest_cleanups: weakref.WeakKeyDictionary[Executor, Future[None]] = weakref.WeakKeyDictionary()
 
 
-def close_broken_connections() -> None:
-    """Close this thread's broken connections, so that the next query reconnects. Never raises."""
+def close_broken_connections(*, test_all: bool = False) -> None:
+    """Close this thread's broken connections, so that the next query reconnects. Never raises.
+
+    Args:
+        test_all: also test the connections on which Django has seen no error. Each test is a query.
+    """
     if not _uses_django():
         return
     try:
         for connection in sys.modules["django.db"].connections.all(initialized_only=True):
-            _close_if_broken(connection)
+            if test_all or connection.errors_occurred:
+                _close_if_broken(connection)
     except Exception:  # the call has been answered, and the next one reports what is wrong with the database
         log.debug("could not check Django's connections", exc_info=True)
 
@@ -87,7 +92,7 @@ def _uses_django() -> bool:
 
 
 def _close_if_broken(connection: Any) -> None:
-    if not connection.errors_occurred or connection.connection is None or _is_in_transaction(connection):
+    if connection.connection is None or _is_in_transaction(connection):
         return
     if connection.is_usable():
         connection.errors_occurred = False  # as Django does, so that one error costs one check

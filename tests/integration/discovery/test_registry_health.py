@@ -265,8 +265,13 @@ def check():
     global checks
     checks += 1
     if checks == 2:  # break the connection, which Django's SQLite backend otherwise takes for granted
-        connection.connection.close()
-        connection.is_usable = lambda: False
+        broken = connection.connection
+        broken.close()
+        connection.is_usable = lambda: connection.connection is not broken
+    if sys.argv[2] == "is_usable":  # unlike a query, this does not tell Django of the error
+        connection.ensure_connection()
+        if not connection.is_usable():
+            return False
     connection.cursor().execute("SELECT 1")
     print("passed check", checks)
 
@@ -276,7 +281,8 @@ with Registry("shop", store="memory://", interfaces=["127.0.0.1"]) as registry:
 """
 
 
-def test_check_function_gets_a_new_django_connection_after_an_error(tmp_path):
-    with python(DJANGO_CHECK, str(tmp_path / "shop.db")) as provider:
+@pytest.mark.parametrize("probe", ["query", "is_usable"])
+def test_check_function_gets_a_new_django_connection_after_an_error(tmp_path, probe):
+    with python(DJANGO_CHECK, str(tmp_path / "shop.db"), probe) as provider:
         provider.line("passed check 3")
         assert "passed check 2" not in provider.lines
