@@ -20,6 +20,7 @@ from tests.simulation import (
     isolation,
     priorities,
     proxy,
+    refreshes,
     replacements,
     replicas,
     retries,
@@ -51,7 +52,7 @@ CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharin
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT + cancels.CAUGHT
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
-CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT
+CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT + refreshes.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -87,6 +88,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *isolated_runs.SIMULATIONS,
     *first_ticks.SIMULATIONS,
     *failing_jobs.SIMULATIONS,
+    *refreshes.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 from unittest.mock import patch
 
-from greenlet import getcurrent
+from greenlet import GreenletExit, getcurrent
 
 import election.candidate
 import election.cell
@@ -367,7 +367,10 @@ class World:
             case "stop":
                 with self.as_process(process):
                     assert worker._politics_life_cycle
-                    worker._politics_life_cycle.ask_to_stop("asked to stop")
+                    try:
+                        worker._politics_life_cycle.ask_to_stop("asked to stop")
+                    except GreenletExit:  # a paused thread holds a lock, and only another thread can wait for that
+                        Thread(worker._politics_life_cycle.ask_to_stop, ("asked to stop",)).start()
                 self.workers.remove((process, worker))
                 self.after(fault.seconds, process.die)
                 self.after(fault.seconds, self.start_worker)
