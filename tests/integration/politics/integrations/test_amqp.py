@@ -366,13 +366,15 @@ def test_consumer_subscribes_again_if_its_handler_receives_the_cancellation(
 def test_consumer_subscribes_again_if_its_handler_receives_a_channel_error(
     rabbitmq: RabbitMQ, queue: str, old_store: str, acknowledges: bool
 ) -> None:
-    publish(rabbitmq, queue, "first", "next")
+    publish(rabbitmq, queue, "first")
 
     def work(message: Any, _term: object) -> None:
         if acknowledges:
             message.ack()
         with contextlib.suppress(NotFound):
             publish_on_its_channel(message, exchange="missing")
+        if message.payload == "first":
+            publish(rabbitmq, queue, "next")
 
     handler = RecordingHandler(work)
     with ElectedConsumer(rabbitmq.url, queue, handler, store=old_store, lease_ttl=LONG_TTL):
