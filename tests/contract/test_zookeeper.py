@@ -124,6 +124,8 @@ while True:  # each step of connecting fails in turn
         assert not error.permanent, error
         outages += 1
     os.close(taken.pop())
+for descriptor in taken:  # glibc needs one to end a daemon thread at exit
+    os.close(descriptor)
 assert outages
 """
 
