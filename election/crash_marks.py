@@ -12,7 +12,6 @@ import contextlib
 import errno
 import functools
 import hashlib
-import logging
 import math
 import os
 import re
@@ -23,7 +22,7 @@ from election.clock import Clock
 from election.origins import origin_of
 from election.record import Record
 from election.register import Register
-from election.runtime.loggers import warn_once
+from election.runtime.loggers import guarded_logger, warn_once
 from election.runtime.overrides import current_fake_machine
 
 if sys.platform != "win32":
@@ -31,7 +30,7 @@ if sys.platform != "win32":
     import mmap
     import resource
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 DEFAULT_DIRECTORY = "/dev/shm"
 BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"

@@ -1,11 +1,10 @@
 """Reads environment variables as an env file may leave them: `docker run --env-file` keeps quotes and spaces."""
 
-import logging
 import os
 
-from election.runtime.loggers import warn_once
+from election.runtime.loggers import guarded_logger, warn_once
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 _QUOTES = ('"', "'")
 

@@ -1,15 +1,15 @@
 """Lease and worker events, which are passed to `on_event` hooks and attached to log records."""
 
 import enum
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from election._compat import RENAMED
 from election.runtime.lazy_imports import lazy_getattr
+from election.runtime.loggers import guarded_logger
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 
 class EventKind(enum.StrEnum):

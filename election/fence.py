@@ -5,7 +5,6 @@ can. See Martin Kleppmann, "How to do distributed locking" (2016).
 """
 
 import contextlib
-import logging
 import os
 import re
 import sys
@@ -21,9 +20,10 @@ from election.clock import Clock, SystemClock
 from election.errors import BadPolicy, BadRecord, StaleFence
 from election.record import check_name
 from election.retries import retrying
+from election.runtime.loggers import guarded_logger
 from election.validation import check_number
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 # Only MySQL and MariaDB execute /*! ... */ comments. Without them, names could be case-insensitive, the table might
 # not be transactional, and a transaction could read a stale token from its snapshot.

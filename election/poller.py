@@ -17,8 +17,9 @@ from election.register import Register, with_default_methods
 from election.retries import OutageTracker
 from election.rules import View, after_hint, next_poll_delay
 from election.runtime.forks import fork_detector
+from election.runtime.loggers import guarded_logger
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 T = TypeVar("T")
 

@@ -16,7 +16,6 @@ import collections
 import functools
 import heapq
 import itertools
-import logging
 import math
 import threading
 import weakref
@@ -30,11 +29,12 @@ from election.register import Hints, Register
 from election.rules import HINTED_POLL_FACTOR, after_hint
 from election.runtime.backup_renewer import BackupRenewer
 from election.runtime.forks import fork_detector, warn_if_uwsgi_will_fork
+from election.runtime.loggers import guarded_logger
 from election.runtime.overrides import new_thread
 from election.term import LeaseTerm, Renewal
 from election.term_watch import TermWatch
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 MAX_BATCH_SIZE = 192
 """The most leases renewed in one request. At 256, the allocations trigger a garbage collection in every batch."""

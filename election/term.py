@@ -5,7 +5,6 @@ they are cheap enough to check before every side effect, and stay correct even i
 """
 
 import contextlib
-import logging
 import sys
 import threading
 from collections.abc import Callable, Mapping
@@ -24,8 +23,9 @@ from election.register import Register, Swap
 from election.rules import Lost, expired, reconcile, renewed
 from election.runtime.forks import fork_detector
 from election.runtime.lazy_imports import lazy_getattr
+from election.runtime.loggers import guarded_logger
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 RESIGN_REQUESTED = "asked to hand over"
 """The `reason` of a term that was ended by `ask_to_resign`."""

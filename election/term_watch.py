@@ -1,13 +1,13 @@
 """`TermWatch`: when the renewer polls one term's record, and which change notifications it can ignore."""
 
-import logging
 import math
 
 from election.register import Hints
 from election.rules import HINTED_POLL_FACTOR
+from election.runtime.loggers import guarded_logger
 from election.term import LeaseTerm
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 
 class TermWatch:

@@ -8,7 +8,6 @@ Most packets are duplicates, because heartbeats repeat and go out on every inter
 
 from __future__ import annotations
 
-import logging
 import math
 from collections import deque
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from dataclasses import dataclass, replace
 
 from discovery.beacon.format import Change, Sighting, goodbye, parse, peek_name, with_period
 from discovery.beacon.timing import EXPIRY_HEARTBEATS, MAX_REPLY_DELAY_SECONDS
+from discovery.loggers import guarded_logger
 
 MAX_CACHED_ANNOUNCEMENTS = 10_000
 """Bounds memory under a flood of names. Further announcements are ignored."""
@@ -26,7 +26,7 @@ _ROUNDING_ERROR_TICKS = 1e-6  # subtracted before rounding up, so that 12.000000
 _MAX_SUPERSEDED_RECORDS = 256  # superseded TXT records, remembered so that delayed copies can be ignored
 
 Callback = Callable[[Change, Sighting], object]
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 @dataclass(slots=True)

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import logging
 import math
 import os
 import random
@@ -40,6 +39,7 @@ from discovery.beacon.timing import (
     reply_cooldown_seconds,
     reply_window_seconds,
 )
+from discovery.loggers import guarded_logger
 from election.clock import uptime
 
 QUERY_DELAY_PERIODS = 1 / 3
@@ -52,7 +52,7 @@ _BATCH_GAP_SECONDS = 0.005
 _CHANGES_PER_REPEAT = 3
 """While both are queued, a batch takes this many changes for each heartbeat."""
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 @dataclass(slots=True)

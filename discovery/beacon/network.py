@@ -17,6 +17,7 @@ from discovery.beacon.format import ServiceRecords
 from discovery.beacon.links import MdnsLink, advertised_addresses, select_links
 from discovery.errors import MulticastUnavailable
 from discovery.interfaces import Interface, format_interfaces, interfaces
+from discovery.loggers import guarded_logger
 
 # Import now, not on the beacon's thread: a child forked during an import would deadlock on that module. A failure
 # (zeroconf needs ctypes) must not stop an election, so `refresh` reports it.
@@ -25,7 +26,7 @@ with contextlib.suppress(ImportError):
 
 _TRANSIENT_ERRORS = {errno.EAGAIN, errno.EADDRNOTAVAIL}  # a full buffer; an IPv6 address that is still tentative
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 class TextHandler(Protocol):

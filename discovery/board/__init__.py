@@ -27,7 +27,6 @@ store's change notifications.
 from __future__ import annotations
 
 import atexit
-import logging
 import os
 import random
 import threading
@@ -39,6 +38,7 @@ from typing import TypeAlias
 from discovery.board.cells import ROSTER, Notices, Properties, Sheet, pulse_key, sheet_key
 from discovery.board.reader import BoardReader
 from discovery.board.writer import BoardWriter
+from discovery.loggers import guarded_logger
 from election.clock import uptime
 from election.register import FullRegister, Hints, Register, with_default_methods
 from election.retries import retry_forever
@@ -47,7 +47,7 @@ from election.stores import address_of
 
 __all__ = ["Board", "BoardParticipant", "Notices", "Properties", "Voice", "join"]
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 POLLS_PER_HEARTBEAT = 12
 """Used if the store has no change notifications. A standby polls its lease at the same rate."""

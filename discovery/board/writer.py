@@ -6,7 +6,6 @@ are deleted. If it is killed at any point, other processes can still find and de
 
 from __future__ import annotations
 
-import logging
 import operator
 import secrets
 import threading
@@ -18,13 +17,14 @@ from typing import Any
 from tenacity import retry_if_result
 
 from discovery.board.cells import ROSTER, Notices, Roster, Sheet, pulse_key, read_roster, sheet_key
+from discovery.loggers import guarded_logger
 from election.clock import SystemClock
 from election.errors import StoreUnavailable
 from election.register import FullRegister
 from election.retries import retrying
 from election.runtime.loggers import warn_once
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 DELETE_ATTEMPTS = 3
 """How often to try deleting keys whose versions change meanwhile."""

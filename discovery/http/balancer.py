@@ -1,6 +1,5 @@
 """Chooses the provider for each attempt of an HTTP request. It knows nothing about HTTP libraries."""
 
-import logging
 import secrets
 import weakref
 from collections.abc import Collection, Mapping
@@ -9,6 +8,7 @@ from typing import Any
 from discovery.errors import BadTime, DiscoveryError, ServiceNotFound
 from discovery.http.cookies import CookieTranslator
 from discovery.http.urls import HttpEndpoint, ServiceRequest, http_endpoint
+from discovery.loggers import guarded_logger
 from discovery.registry import Registry
 from discovery.registry.finder import Finder
 from discovery.registry.url import ServiceQuery
@@ -18,7 +18,7 @@ from election.durations import Duration, to_seconds
 LOOKUP_TIMEOUT_SECONDS = 1.0
 COOLDOWN_SECONDS = 10.0
 """About as long as a crashed provider stays announced."""
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 Failures = Mapping[HttpEndpoint, frozenset[str]]
 """Each unreachable endpoint, with the IDs of the registries that announced it when it failed.

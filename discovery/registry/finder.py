@@ -13,7 +13,6 @@ may be just about to change. It therefore increments `_losses` before it looks, 
 from __future__ import annotations
 
 import contextlib
-import logging
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -29,6 +28,7 @@ from discovery.errors import (
     RequestCanceled,
     RequestExpired,
 )
+from discovery.loggers import guarded_logger
 from discovery.registry.offer import Offer, remote_address
 from discovery.registry.transport import OfferTransport
 from discovery.registry.view import ServiceView, Wanted
@@ -43,7 +43,7 @@ from election.durations import Duration
 
 T = TypeVar("T")
 Server = tuple[str, int]
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 RESTART_WAIT_SECONDS = 1.0
 """How long a failed call waits for another provider to appear, in case its provider is restarting."""
 

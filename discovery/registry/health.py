@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import logging
 import os
 import re
 import socket
@@ -16,6 +15,7 @@ from typing import NamedTuple
 from urllib.parse import SplitResult, urljoin, urlsplit
 
 from discovery.errors import BadTime, BadURL
+from discovery.loggers import guarded_logger
 from discovery.registry.offer import MAX_REASON_BYTES
 from discovery.registry.settings import reject_unexpanded
 from discovery.remote.django import close_broken_connections, return_pooled_connections
@@ -35,7 +35,7 @@ HUNG_AFTER_TIMEOUTS = 3
 MAX_STARTUP_WARNINGS = 3
 """How many kinds of failure are logged between a refused connection at start-up and the first pass."""
 NOT_CHECKED_YET = "waiting for the first health check"
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 # Columns and values of the socket tables in /proc/net. See proc_net(5).
 _TCP_STATE_COLUMN = 3

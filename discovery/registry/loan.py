@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
 
 from discovery.errors import CallTimeout, LoanLost, NoSuchObject, RequestCanceled
+from discovery.loggers import guarded_logger
 from discovery.registry.lending.failed_calls import as_loan_lost, is_failed_call
 from discovery.registry.lending.own_loans import BorrowerIdentity, LoanEntry, holding
 from discovery.registry.lending.rules import guaranteed_until
@@ -22,7 +22,7 @@ from discovery.remote.threads import BlockingOperation
 from election.clock import uptime
 from election.runtime.forks import fork_detector
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 LOSS_NOTICE_SECONDS = 1.0
 """How long the renewing thread gets to notice that the owner has gone, after a call has lost its connection."""
 _MIN_RENEWAL_TIMEOUT_SECONDS = 0.05

@@ -1,17 +1,17 @@
 """Combines a registry's security settings: the shared key, the signing secret, the access list and TLS."""
 
-import logging
 from dataclasses import replace
 from functools import partial
 
 from discovery.addresses import is_loopback
+from discovery.loggers import guarded_logger
 from discovery.registry.settings import signing_secret
 from discovery.remote.auth import MIN_KEY_BYTES, KeySetting, configured_key, spellings
 from discovery.remote.client import Client
 from discovery.remote.security import TLS, Access, client_tls
 from discovery.remote.server import Server
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 WEAK_SECRET_PROBLEM = (
     f"a weak secret (under {MIN_KEY_BYTES} bytes) signs announcements instead of the shared key, so an outsider can "

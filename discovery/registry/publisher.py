@@ -10,7 +10,6 @@ something else: the random *announcement name*, which is new for each registrati
 from __future__ import annotations
 
 import contextlib
-import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -22,6 +21,7 @@ from typing import Any
 from discovery import beacon
 from discovery.addresses import is_this_host, loopback_id
 from discovery.errors import DiscoveryError, ServiceNotFound, ServiceTaken
+from discovery.loggers import guarded_logger
 from discovery.registry.lending.owner import DeviceOwner
 from discovery.registry.local_urls import explain_host_scope, probe_scope
 from discovery.registry.offer import ANNOUNCEMENT_KIND, MAX_REASON_BYTES, SIGNATURE_REFRESH_SECONDS, Offer
@@ -50,7 +50,7 @@ rival that starts later listens before it claims anything, and so sees that the 
 """
 FAST_CLAIM_GAP_SECONDS = 0.0007
 """Paces claims that skip the wait, so that no announcement sits in a send queue while a rival is listening."""
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 _Rival = tuple[ServiceURL, str]
 """One of our services, and the URL of another provider of it."""

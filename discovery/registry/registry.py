@@ -12,7 +12,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
 import socket
@@ -26,6 +25,7 @@ from discovery import beacon
 from discovery.addresses import configured_interfaces
 from discovery.beacon import dnssd
 from discovery.errors import BadTime, DiscoveryError, ServiceNotFound, ServiceTaken
+from discovery.loggers import guarded_logger
 from discovery.registry.consumer import ServiceConsumer
 from discovery.registry.dnssd import StandardPublisher
 from discovery.registry.finder import Finder
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 
 CONNECT_TIMEOUT_SECONDS = 2.0
 RING_TIMEOUT_SECONDS = 10.0
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 class Registry(ServiceConsumer):

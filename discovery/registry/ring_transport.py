@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import threading
 from collections.abc import Callable
 from math import inf
@@ -12,6 +11,7 @@ from typing import Any
 from discovery.addresses import store_hosts
 from discovery.beacon import EXPIRY_HEARTBEATS, checked_period, pack
 from discovery.errors import BadMessage, DiscoveryError, RequestExpired
+from discovery.loggers import guarded_logger
 from discovery.registry.offer import ANNOUNCEMENT_KIND, InvalidOffer, Offer, parse
 from discovery.registry.transport import AnnouncementHandler, Properties, is_reachable_by_peers
 from discovery.remote.client import Client
@@ -24,7 +24,7 @@ TEMPLATE = (ANNOUNCEMENT_KIND, str, dict)
 CONNECT_TIMEOUT_SECONDS = 2.0
 _STOP_TIMEOUT_SECONDS = 3.0
 _MIN_EVENT_WAIT_SECONDS = 0.01
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 class RingTransport:

@@ -1,17 +1,17 @@
 """Validates the registry settings that a deployment supplies: names, URLs and the signing secret."""
 
-import logging
 import os
 import re
 from collections.abc import Mapping
 
 from discovery.errors import BadURL
+from discovery.loggers import guarded_logger
 from discovery.registry.offer import Offer, Service
 from discovery.registry.url import check_metadata, check_name
 from election.environment import warn_about_literal_secret
 from election.variables import OBVIOUS_VARIABLE
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 _URL = re.compile(r"(?P<scheme>[\w+.:-]+://)?(?:.*@)?(?P<authority>[^/?#]*)(?P<rest>.*)", re.DOTALL)
 _PERCENT_ENCODED = re.compile("%[0-9A-F]{2}")

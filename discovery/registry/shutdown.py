@@ -1,19 +1,19 @@
 """The end of a registry: draining its calls, closing it at interpreter exit, and warning if it is never closed."""
 
 import atexit
-import logging
 import queue
 import time
 import weakref
 from collections.abc import Callable
 from typing import Protocol
 
+from discovery.loggers import guarded_logger
 from discovery.remote.server import Server
 from discovery.signals import SignalQueue
 from election.clock import uptime
 from election.runtime.forks import call_after_fork
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 WITHDRAWAL_DELAY_SECONDS = 0.5
 """How long a draining provider keeps idle connections open. A client that has not seen the withdrawal yet then gets a

@@ -1,16 +1,16 @@
 """Waits for a provider's subnet. At boot, DHCP or a VPN may bring it up after the provider has started."""
 
-import logging
 import threading
 from collections.abc import Sequence
 
 from discovery.interfaces import missing_subnets
+from discovery.loggers import guarded_logger
 from election.clock import uptime
 
 SUBNET_TIMEOUT_SECONDS = 120.0
 """As long as systemd waits for a network. After that, the subnet is more likely to be misspelt."""
 POLL_SECONDS = 0.2
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 def wait_for_subnets(chosen: Sequence[str], closed: threading.Event, *, needs_all: bool) -> None:

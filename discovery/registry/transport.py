@@ -5,7 +5,6 @@ The other adapters are in `ring_transport.py` and `store_transport.py`.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
@@ -13,6 +12,7 @@ from discovery.addresses import is_loopback
 from discovery.beacon import Announcement, Beacon, Change, Sighting
 from discovery.beacon.error_hints import is_out_of_files
 from discovery.errors import MulticastUnavailable
+from discovery.loggers import guarded_logger
 from discovery.registry.offer import ANNOUNCEMENT_KIND, remote_address
 from election.retries import LogThrottle
 
@@ -22,7 +22,7 @@ AnnouncementHandler = Callable[..., object]
 must not block."""
 
 
-_warn = LogThrottle(logging.getLogger("discovery")).warn
+_warn = LogThrottle(guarded_logger("discovery")).warn
 
 
 def is_reachable_by_peers(properties: Properties, hosts: Sequence[str]) -> bool:

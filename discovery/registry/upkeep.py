@@ -1,17 +1,17 @@
 """Keeps a registration in step with its health check, its term of leadership and its standard DNS-SD records."""
 
 import contextlib
-import logging
 from functools import partial
 
 from discovery.errors import DiscoveryError
+from discovery.loggers import guarded_logger
 from discovery.registry.dnssd import StandardRecords
 from discovery.registry.health import HealthMonitor
 from discovery.registry.leadership import LeaderTerm, when_lost
 from discovery.registry.offer import Offer
 from discovery.registry.publisher import Publisher
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 def keep_up(

@@ -12,7 +12,6 @@ from __future__ import annotations
 import contextlib
 import difflib
 import heapq
-import logging
 import random
 import threading
 from collections import Counter, deque
@@ -21,6 +20,7 @@ from itertools import count
 from typing import Any, TypeVar
 
 from discovery.errors import BadTemplate, RequestCanceled, RequestExpired, ServiceNotFound, ServiceOnLoan
+from discovery.loggers import guarded_logger
 from discovery.registry.offer import Offer, Service
 from discovery.registry.url import ServiceQuery
 from discovery.registry.watch import OfferWatch, Watch
@@ -30,7 +30,7 @@ from discovery.tuples.template import Fields, Template
 from election.clock import uptime
 from election.durations import Duration
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 MAX_SUGGESTION_CANDIDATES = 50
 """How many names, preselected by shared bigrams, are compared in full for a "did you mean" suggestion."""
 MAX_REJECTIONS = 1000

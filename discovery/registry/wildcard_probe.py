@@ -3,15 +3,15 @@
 Its health check passes, because that connects over loopback too, while other hosts are refused.
 """
 
-import logging
 import socket
 from collections.abc import Callable, Sequence
 
 from discovery.addresses import is_loopback, is_this_host
+from discovery.loggers import guarded_logger
 from discovery.registry.local_urls import PROBE_TIMEOUT_SECONDS, local_url
 from discovery.registry.url import ServiceURL
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 class WildcardProbe:

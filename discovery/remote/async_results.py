@@ -2,20 +2,20 @@
 
 import asyncio
 import contextlib
-import logging
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from concurrent.futures import wait
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
+from discovery.loggers import guarded_logger
 from discovery.remote.deferred import Stream
 from discovery.remote.django import close_broken_connections_soon
 from discovery.remote.per_process import once_per_process
 
 __all__ = ["ASYNC_RESULT_TYPES", "AsyncRunner"]
 
-log = logging.getLogger(__name__)
+log = guarded_logger(__name__)
 
 WRONG_LOOP_HINT = "If it uses a client of another event loop, serve its object in a coroutine of that loop."
 

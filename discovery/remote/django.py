@@ -7,13 +7,14 @@ Nothing in this module imports Django unless the application already has.
 """
 
 import asyncio
-import logging
 import sys
 import weakref
 from concurrent.futures import Executor, Future
 from typing import Any
 
-log = logging.getLogger(__name__)
+from discovery.loggers import guarded_logger
+
+log = guarded_logger(__name__)
 
 _POSTGRESQL_FAILED_TRANSACTION = 3  # libpq's PQTRANS_INERROR
 _latest_cleanups: weakref.WeakKeyDictionary[Executor, Future[None]] = weakref.WeakKeyDictionary()

@@ -1,6 +1,5 @@
 """The server side of one connection: reads calls, runs methods and sends responses."""
 
-import logging
 import ssl
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -8,6 +7,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from discovery.errors import BadMessage, CannotTravel, LoanLost, NoSuchObject, RemoteError
+from discovery.loggers import guarded_logger
 from discovery.remote import objects
 from discovery.remote.async_results import ASYNC_RESULT_TYPES, AsyncRunner
 from discovery.remote.auth import SharedKey
@@ -21,7 +21,7 @@ from discovery.remote.protocol import Kind
 
 __all__ = ["HANDSHAKE_TIMEOUT_SECONDS", "ConnectionHandler"]
 
-log = logging.getLogger(__name__)
+log = guarded_logger(__name__)
 
 HANDSHAKE_TIMEOUT_SECONDS = 10.0
 """Timeout for the TLS handshake, and for the proof of a shared key."""

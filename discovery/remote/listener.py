@@ -1,7 +1,6 @@
 """The server's accept loop, which also detects clients that disconnect while waiting for a response."""
 
 import contextlib
-import logging
 import selectors
 import socket
 import threading
@@ -9,12 +8,13 @@ import time
 from collections.abc import Callable, Iterator
 
 from discovery._compat import RENAMED
+from discovery.loggers import guarded_logger
 from election.retries import LogThrottle
 from election.runtime.lazy_imports import lazy_getattr
 
 __all__ = ["Listener", "own_side"]
 
-log = logging.getLogger(__name__)
+log = guarded_logger(__name__)
 __getattr__ = lazy_getattr(__name__, renamed=RENAMED[__name__])
 
 WARNING_INTERVAL_SECONDS = 10.0

@@ -1,7 +1,6 @@
 """The RPC server."""
 
 import errno
-import logging
 import math
 import socket
 import threading
@@ -19,6 +18,7 @@ from discovery.addresses import (
     local_interfaces,
 )
 from discovery.errors import BadAddress, BadTime
+from discovery.loggers import guarded_logger
 from discovery.remote import objects
 from discovery.remote.address import Address, parse_advertise
 from discovery.remote.async_results import AsyncRunner
@@ -38,7 +38,7 @@ from election.runtime.forks import call_after_fork
 
 __all__ = ["Server"]
 
-log = logging.getLogger(__name__)
+log = guarded_logger(__name__)
 
 _MIN_SWEEP_SECONDS = 1.0
 _MAX_SWEEP_SECONDS = 10.0

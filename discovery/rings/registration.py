@@ -4,7 +4,6 @@ with Registration(Logger()): ...                   # in one process
 find("Logger").info("hello")                       # in another
 """
 
-import logging
 import os
 import socket
 import threading
@@ -13,6 +12,7 @@ from typing import Any
 
 from discovery.addresses import source_address_for
 from discovery.errors import BadMessage, BadTime, RequestCanceled, RequestExpired
+from discovery.loggers import guarded_logger
 from discovery.remote import objects
 from discovery.remote.address import Address
 from discovery.remote.proxy import Proxy, address_of
@@ -25,7 +25,7 @@ from election.retries import retry_forever
 
 __all__ = ["ANY_SERVICE", "Registration", "ServiceTuple", "find", "services"]
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 ServiceTuple = tuple[Any, Any, Any, Any]
 """A registered service: `("name", name, object, description)`."""

@@ -1,11 +1,11 @@
 """The server that hosts a ring."""
 
-import logging
 import secrets
 
 from discovery.addresses import WILDCARD_HOSTS, configured_interfaces
 from discovery.beacon import Beacon
 from discovery.errors import MulticastUnavailable
+from discovery.loggers import guarded_logger
 from discovery.remote.auth import KeySetting
 from discovery.remote.client import Client
 from discovery.remote.protocol import MAX_MESSAGE
@@ -22,7 +22,7 @@ PORT = 7647
 OBJECT_ID = "ring"
 """Every ring has this object ID, so a host and port are enough to address one."""
 
-log = logging.getLogger(__name__)
+log = guarded_logger(__name__)
 
 
 class RingServer:

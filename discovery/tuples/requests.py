@@ -6,13 +6,13 @@ Like `Entry`, they subclass the records of `discovery.tuples.state` instead of w
 from __future__ import annotations
 
 import abc
-import logging
 import threading
 from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Protocol
 
 from discovery.errors import BadTime, RequestCanceled
+from discovery.loggers import guarded_logger
 from discovery.tuples.state import Batch, EventListener, RequestState, TupleEvent, TupleEventKind, Waiter
 from discovery.tuples.stream import BoundedStream
 from discovery.tuples.template import Template, thaw
@@ -20,7 +20,7 @@ from election.durations import Duration, total_seconds
 
 __all__ = ["BatchRequest", "EventStream", "Holding", "Request", "RequestState", "TupleEvent", "TupleEventKind"]
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 class RequestOwner(Protocol):

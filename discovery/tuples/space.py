@@ -6,12 +6,12 @@ The rules are in `discovery.tuples.state`. This module adds the lock, the clock 
 from __future__ import annotations
 
 import contextlib
-import logging
 import threading
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any
 
+from discovery.loggers import guarded_logger
 from discovery.tuples.entry import Entry, Expiry, call_renewer, initial_lifetime, seconds_or_forever
 from discovery.tuples.pool import ThreadPool
 from discovery.tuples.requests import BatchRequest, EventStream, Request
@@ -20,7 +20,7 @@ from discovery.tuples.template import Fields, Template, freeze, thaw
 from election.clock import uptime
 from election.durations import Duration
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 _IDLE_TIMEOUT_SECONDS = 10.0  # an idle background thread exits after this long
 _THREAD_RETRY_SECONDS = 1.0  # retry interval when a thread cannot be started
 # The two values of `_sweeper_wakes` that are not times. A deadline wakes the thread only if it is earlier.

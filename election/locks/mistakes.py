@@ -1,16 +1,15 @@
 """Warnings for a lock decorator that does not protect what it seems to. A working program may contain either."""
 
 import inspect
-import logging
 import re
 from collections.abc import Callable
 from contextlib import AsyncContextDecorator, ContextDecorator
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 
 from election.runtime.callables import innermost, name_of, own_parameters
-from election.runtime.loggers import enable_loggers, warn_once
+from election.runtime.loggers import enable_loggers, guarded_logger, warn_once
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 _FORMAT_FIELD = re.compile(r"\{(\w+)[}.\[!:]")
 """Finds `order` in `{order}`, `{order.id}`, `{order[id]}`, `{order!r}` and `{order:05}`."""

@@ -6,13 +6,13 @@ thread that created it.
 """
 
 import copy
-import logging
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from election.runtime.greenlets import RealThreads, destroy_thread_hub, is_exiting, real_threads, start_real_thread
+from election.runtime.loggers import guarded_logger
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 CHECK_INTERVAL_SECONDS = 0.1
 

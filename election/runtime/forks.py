@@ -11,11 +11,11 @@ from os import getpid
 from types import MethodType
 from typing import Any, Generic, TypeVar
 
-from election.runtime.loggers import warn_once
+from election.runtime.loggers import guarded_logger, warn_once
 
 T = TypeVar("T")
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 no_fork = threading.RLock()
 """Blocks `os.fork` in other threads while it is held, so hold it only briefly.

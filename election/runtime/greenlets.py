@@ -15,9 +15,9 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from election.runtime.forks import fork_detector
-from election.runtime.loggers import warn_once
+from election.runtime.loggers import guarded_logger, warn_once
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 EXIT_WAIT_SECONDS = 1.0
 """How long an exiting process waits for its real threads."""

@@ -1,5 +1,6 @@
-"""Makes sure that this library's warnings reach the application's log, and do not flood it."""
+"""Makes sure that this library's warnings reach the application's log, do not flood it, and stop no thread."""
 
+import contextlib
 import functools
 import logging
 from collections.abc import Collection, Hashable
@@ -9,6 +10,32 @@ LOGGER_PREFIXES = {"politics", "election", "discovery"}
 
 _canary = logging.getLogger("a logger that no program names")
 """A canary: if it is disabled, all existing loggers were, as opposed to ours being disabled by name."""
+
+
+def guarded_logger(name: str) -> logging.Logger:
+    """Return the logger `name`, which from now on reports an error in a filter or handler instead of raising it.
+
+    `logging` never catches a filter's error. It leaves a handler's error to that handler, and some do not catch it,
+    such as Django's `AdminEmailHandler`. The error would then end whichever of our threads was logging. The
+    application's own loggers are not affected.
+    """
+    logger = logging.getLogger(name)
+    # An instance attribute hides `Logger.handle` for this logger only. One that is already there is kept.
+    vars(logger).setdefault("handle", functools.partial(_handle_or_report, logger))
+    return logger
+
+
+def _handle_or_report(logger: logging.Logger, record: logging.LogRecord) -> None:
+    try:
+        type(logger).handle(logger, record)
+    except Exception:  # noqa: BLE001 - a handler that calls `sys.exit` means it
+        _report_handler_error(record)
+
+
+def _report_handler_error(record: logging.LogRecord) -> None:
+    """Print the current exception and the record to stderr, as a well-behaved handler does."""
+    with contextlib.suppress(Exception):  # stderr may be closed
+        logging.Handler().handleError(record)
 
 
 def enable_loggers() -> None:

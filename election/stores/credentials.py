@@ -14,7 +14,6 @@ have expired, so `LoginGate` limits how often it is sent.
 import functools
 import importlib
 import inspect
-import logging
 import re
 import sys
 import threading
@@ -25,6 +24,7 @@ from typing import Any, TypeVar
 from election.clock import uptime
 from election.errors import StoreUnavailable
 from election.runtime.forks import ProcessLocal
+from election.runtime.loggers import guarded_logger
 from election.stores.failed_logins import (
     EVERY_ADDRESS,
     PASSWORD_WAS_QUOTED,
@@ -34,7 +34,7 @@ from election.stores.failed_logins import (
     LoginRejected,
 )
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 OPTION = "credential_provider"
 REUSE_SECONDS = 1.0

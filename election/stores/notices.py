@@ -1,14 +1,14 @@
 """What a process says, once, when something in it falls back to the default SQLite file."""
 
-import logging
 import os
 import shlex
 from dataclasses import dataclass, replace
 
 from election.register import Register
+from election.runtime.loggers import guarded_logger
 from election.stores import address_of, is_network_store
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 
 @dataclass(frozen=True, slots=True)

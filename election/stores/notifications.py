@@ -2,7 +2,6 @@
 
 import _socket
 import contextlib
-import logging
 import random
 import socket
 import threading
@@ -13,6 +12,7 @@ from election.clock import SystemClock
 from election.errors import StoreUnavailable
 from election.retries import backoff
 from election.runtime.forks import ProcessLocal, fork_detector
+from election.runtime.loggers import guarded_logger
 
 FIRST_RETRY_SECONDS = 0.1
 """The longest reconnect delay after the first failure."""
@@ -21,7 +21,7 @@ MAX_RETRY_SECONDS = 30.0
 STABLE_SECONDS = 1.0
 """How long a stream must last to reset the backoff. A server may accept a subscription and then end it immediately."""
 
-log = logging.getLogger(__name__)
+log = guarded_logger(__name__)
 
 
 class HintStream(Protocol):

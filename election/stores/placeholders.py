@@ -1,14 +1,13 @@
 """Reports store URLs in which a deployment left a variable unexpanded or empty, such as `$HOME` in a crontab."""
 
-import logging
 import os
 import re
 
-from election.runtime.loggers import warn_once
+from election.runtime.loggers import guarded_logger, warn_once
 from election.stores.passwords import redacted
 from election.variables import POSSIBLE_VARIABLE
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 _EMPTY_PARTS = {
     "host": re.compile(r"(?:://|@):\d+(?:[/?]|$)"),  # redis://:6379/0

@@ -1,7 +1,6 @@
 """URL parsing shared by the adapters: host lists, TLS files and timeouts."""
 
 import ipaddress
-import logging
 import math
 import os
 import re
@@ -11,12 +10,12 @@ from urllib.parse import SplitResult, urlsplit
 
 from election.durations import parse_duration
 from election.environment import strip_quotes
-from election.runtime.loggers import warn_once
+from election.runtime.loggers import guarded_logger, warn_once
 from election.stores.passwords import NOT_A_URL_HINT, PASSWORD_KEY, redacted
 from election.stores.passwords import UNESCAPED_PASSWORD_HINT as UNESCAPED_PASSWORD_HINT
 from election.stores.placeholders import warn_about_placeholders
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 HOSTNAME_MISMATCH_HINT = (
     "the certificate does not match this host name. Use the name in the certificate, or ssl-mode=VERIFY_CA if MySQL "

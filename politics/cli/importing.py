@@ -4,7 +4,6 @@ import contextlib
 import importlib
 import importlib.util
 import itertools
-import logging
 import os
 import re
 import sys
@@ -17,8 +16,9 @@ import typer
 
 from politics.cli.logs import reenable_logging
 from politics.cli.namesakes import reporting_namesakes
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 def import_target(target: str, is_valid: Callable[[object], bool], expected: str) -> Any:

@@ -2,17 +2,18 @@
 
 import contextlib
 import importlib
-import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from politics.runtime.loggers import guarded_logger
+
 if TYPE_CHECKING:
     from election import Register
     from politics.metrics import JobMetrics, Metrics
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 MetricsPortOption = Annotated[
     int | None,

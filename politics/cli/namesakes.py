@@ -4,7 +4,6 @@ The command has already imported our packages of those names, so `import discove
 """
 
 import contextlib
-import logging
 import os
 import re
 import sys
@@ -15,8 +14,9 @@ import typer
 
 from election.runtime.loggers import warn_once
 from politics.name_clash import MARKER_SUBPACKAGES, find_namesakes
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 _OUR_PACKAGES = {"politics", *MARKER_SUBPACKAGES}
 

@@ -11,12 +11,13 @@ subscription is exclusive, so the new leader waits until the old connection clos
 
 import contextlib
 import functools
-import logging
 import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Unpack
+
+from politics.runtime.loggers import guarded_logger
 
 try:
     from kombu import Connection, Message, Producer, Queue
@@ -58,7 +59,7 @@ from politics.worker.streak import FailureStreak
 
 __all__ = ["ElectedConsumer", "LeaseTerm", "Message", "Queue"]
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 POLL_SECONDS = 0.25
 """How often to check the lease while waiting for a message."""

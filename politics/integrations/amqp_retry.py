@@ -5,7 +5,6 @@ redelivers it if the connection drops or `consumer_timeout` elapses. We remember
 so the failure count continues and a finished message is not handled twice.
 """
 
-import logging
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,9 +18,10 @@ from election.retries import retrying
 from politics.integrations.amqp_connection import is_connected
 from politics.integrations.health import IntegrationHealth
 from politics.runtime.error_text import summarize
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.validation import describe_unrun_result
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 DELIVERY_COUNT_HEADERS = ("x-delivery-count", "x-acquired-count")
 """The headers in which a quorum queue counts deliveries."""

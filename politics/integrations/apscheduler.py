@@ -14,12 +14,13 @@ the jobs may run twice. If it is killed afterwards, its running jobs die with it
 import contextlib
 import functools
 import itertools
-import logging
 import math
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Unpack
+
+from politics.runtime.loggers import guarded_logger
 
 try:
     from apscheduler.events import (
@@ -55,7 +56,7 @@ from politics.runtime.error_text import summarize
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 SUBMITTED_MS = "submitted_ms"
 """The metadata key for the latest submitted run time, in Unix milliseconds."""

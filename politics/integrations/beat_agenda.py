@@ -4,7 +4,6 @@ Entries are queried through Celery's own `is_due`, with the tick's time substitu
 of schedule works, including custom ones.
 """
 
-import logging
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -13,8 +12,9 @@ from typing import Any
 from election.durations import YEAR_SECONDS
 from politics.integrations.beat_record import Position, digest_of
 from politics.integrations.beat_rows import clock_at, first_unsaved_tick, is_row, saved_run
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 

@@ -24,6 +24,8 @@ from datetime import UTC, datetime, timedelta
 from types import FrameType
 from typing import Any
 
+from politics.runtime.loggers import guarded_logger
+
 try:
     from celery.beat import PersistentScheduler, Scheduler, SchedulingError
     from celery.exceptions import OperationalError
@@ -71,7 +73,7 @@ from politics.settings import find_store
 from politics.worker.agenda import tick_ms
 from politics.worker.streak import FailureStreak
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 HOUR = timedelta(hours=1)
 

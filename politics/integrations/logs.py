@@ -24,10 +24,11 @@ from election.clock import SystemClock
 from election.register import Register
 from election.retries import LogThrottle, retry_forever
 from election.runtime.forks import ProcessLocal
+from politics.runtime.loggers import guarded_logger
 
 __all__ = ["LogCollector", "LogNetwork", "RemoteLogHandler"]
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 DEFAULT_FORMAT = "%(asctime)s %(host)s %(process)d %(levelname)s %(name)s: %(message)s"
 MAX_VALUE_CHARS = 100_000

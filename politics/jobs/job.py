@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import random
 import shlex
 import threading
@@ -26,8 +25,9 @@ from politics.jobs.transitions import JobTable
 from politics.jobs.typed_json import loads
 from politics.jobs.user_connection import UserConnection, is_open
 from politics.jobs.validation import encoded, sanitize_error
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 DEFER_SECONDS = 5.0
 """Upper bound on a job's first deferral, and on how long this process then skips similar jobs."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import weakref
 from collections.abc import Iterable
@@ -11,8 +10,9 @@ from election.clock import SystemClock
 from election.errors import StoreUnavailable, StoreUnusable
 from election.retries import LogThrottle
 from politics.jobs.transitions import AttemptId, Claimed, JobTable
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 class JobLease:

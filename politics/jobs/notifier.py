@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import random
 import threading
 
@@ -10,8 +9,9 @@ from election.clock import SystemClock
 from election.errors import StoreUnavailable, StoreUnusable
 from election.retries import backoff
 from politics.jobs.database import Database
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 FALLBACK_POLL_SECONDS = 1.0
 """The longest wait while change notifications are unavailable."""

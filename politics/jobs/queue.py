@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import logging
 import math
 import random
 import tempfile
@@ -30,8 +29,9 @@ from politics.jobs.tables import JobState
 from politics.jobs.transitions import AttemptId, Claimed, Enqueued, JobTable, Watermark, When
 from politics.jobs.user_connection import UserConnection, database_of
 from politics.jobs.validation import checked_key, checked_priority, checked_time, encoded, to_display_json
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 MAX_POLL_SECONDS = 10.0
 """The longest that an idle worker waits between polls when no notification arrives."""

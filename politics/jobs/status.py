@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
@@ -13,8 +12,9 @@ from politics.jobs.tables import JobState, jobs
 from politics.jobs.transitions import Claimed
 from politics.jobs.typed_json import loads
 from politics.jobs.validation import decoded, error_summary
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 c = jobs.c
 _JOB_ROW = select(c.state, c.result, c.error, c.failures, c.queue).where(c.id == bindparam("job"))

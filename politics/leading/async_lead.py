@@ -12,7 +12,6 @@
 
 import asyncio
 import contextlib
-import logging
 import random
 import threading
 from collections.abc import Awaitable, Callable
@@ -24,13 +23,14 @@ from election.clock import LostEvent, SystemClock
 from election.durations import Duration
 from election.locks.async_blocks import may_wait_while_closing
 from politics.leading.leader_loop import LeaderLoop, Options, pause_after_term, report_term
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.outcome import classify
 from politics.runtime.term_parameter import report_term_parameter
 from politics.runtime.user_code import async_user_code
 from politics.runtime.validation import accepting_term, is_async
 from politics.worker.streak import FailureStreak
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 _MIN_RELEASE_WAIT_SECONDS = 5.0
 """A block waits for its release for the length of a lease, but at least this long."""

@@ -1,6 +1,5 @@
 """`LeaderLoop`: a thread that campaigns for a lease, calls a function while it holds the lease, and releases it."""
 
-import logging
 import threading
 from collections.abc import Callable, Sequence
 from typing import TypedDict, Unpack
@@ -19,6 +18,7 @@ from election.stores.notices import remember_worker_store
 from election.term import Note
 from election.validation import check_number
 from politics.runtime.life_cycle import is_unfinished, job_children
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.outcome import Ending, Outcome
 from politics.runtime.single_lease import LeaseLifeCycle
 from politics.runtime.time_limits import Limits
@@ -27,7 +27,7 @@ from politics.settings import find_store
 from politics.worker.streak import FailureStreak
 from politics.worker.yielding import rerun_pause
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 DEFAULT_GRACE_SECONDS = 10.0
 _HANDOVER_PAUSE_POLLS = 1.2

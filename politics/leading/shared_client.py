@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import math
 import random
 import threading
@@ -18,8 +17,9 @@ from election import LeasePolicy
 from election.clock import SystemClock
 from election.retries import LogThrottle, backoff
 from election.runtime.forks import fork_detector
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 WARN_AFTER_SECONDS = 1.0
 """How long a call waits for a server before it logs a warning."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -13,8 +12,9 @@ from discovery.remote.deferred import Stream
 from discovery.remote.objects import rejection
 from election import LeaseTerm
 from election.clock import SystemClock
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 _DISCONNECT_SECONDS = 0.1
 """How long the serving process's own client gets to disconnect."""

@@ -6,7 +6,6 @@ so it is never started again.
 """
 
 import functools
-import logging
 import threading
 from collections.abc import Callable
 from typing import Self, Unpack
@@ -18,11 +17,12 @@ from politics.leading.leader_loop import LeaderLoop, Options, wait_until_near_ex
 from politics.runtime.daemon import process, reject_concurrent_start
 from politics.runtime.error_text import safe_repr
 from politics.runtime.life_cycle import stop_life_cycles
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.refusals import prepare_start
 from politics.runtime.user_code import user_code
 from politics.runtime.validation import check_not_in_event_loop, check_plain_callables
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 START_WAIT_SECONDS = 1.0
 """How long `stop` is delayed to let `start` return. A `start` that takes longer is assumed to block until `stop`."""

@@ -2,7 +2,6 @@
 
 import contextlib
 import errno
-import logging
 import os
 import socket
 import socketserver
@@ -24,8 +23,9 @@ from politics.health.readiness import why_not_ready
 from politics.metrics.groups import Metrics
 from politics.metrics.jobs import JobMetrics
 from politics.metrics.store_check import StoreCheck
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 MAX_CONNECTIONS = 16
 """Limit on open connections. A new one evicts the oldest, so idle clients cannot lock others out."""

@@ -1,7 +1,6 @@
 """`StoreCheck`: asks the stores for what a worker's events do not show."""
 
 import contextlib
-import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping
 
@@ -10,8 +9,9 @@ from election.clock import SystemClock
 from election.register import with_default_methods
 from election.runtime.loggers import warn_once
 from politics.metrics.groups import Metrics
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 CHECK_SECONDS = 10.0
 """How often the stores are asked whether this process may write its leases. Most answer without a request."""

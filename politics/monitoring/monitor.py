@@ -2,7 +2,6 @@
 
 import functools
 import json
-import logging
 import os
 import sqlite3
 import threading
@@ -23,11 +22,12 @@ from politics.monitoring.shared_samples import BUSY_TIMEOUT_SECONDS, Samples, Sh
 from politics.monitoring.workers import Runnable, leases_of
 from politics.runtime.daemon import is_running, life_cycle_of, store_of, subscribe
 from politics.runtime.life_cycle import LifeCycle
+from politics.runtime.loggers import guarded_logger
 from politics.scheduling.scheduler import Scheduler
 from politics.sharding.shard_worker import ShardWorker
 from politics.worker.token_worker import GroupWorker
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 PUBLISH_SECONDS = 1.0
 """How often each process shares its metrics."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import logging
 import os
 import random
 import threading
@@ -33,9 +32,10 @@ from politics.peers.peer import (
     should_poll,
     union,
 )
+from politics.runtime.loggers import guarded_logger
 from politics.settings import heartbeat, interfaces
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 MULTICAST_RETRY_SECONDS = 30.0
 """Multicast is retried, because the process may have started before the network was up."""

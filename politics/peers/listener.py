@@ -10,11 +10,12 @@ from collections.abc import Iterator
 
 from discovery.addresses import is_this_host
 from discovery.beacon import Beacon, Change, Sighting
+from discovery.loggers import guarded_logger
 from election.clock import SystemClock
 from politics.peers.peer import ANNOUNCEMENT_KIND, DiscoveredPeers, Peer, listen_deadline, parse
 from politics.settings import heartbeat, interfaces
 
-beacon_log = logging.getLogger("discovery")
+beacon_log = guarded_logger("discovery")
 clock = SystemClock()
 
 

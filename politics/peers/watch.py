@@ -1,14 +1,14 @@
 """Notify application code when peers join and leave."""
 
-import logging
 import threading
 from collections.abc import Callable
 
 from politics.peers.directory import process_directory
 from politics.peers.peer import Peer, PeerChange, changes
+from politics.runtime.loggers import guarded_logger
 from politics.settings import heartbeat
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 MIN_POLL_SECONDS = 0.1
 """Limits the store reads that a burst of announcements can cause."""

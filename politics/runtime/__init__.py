@@ -6,6 +6,7 @@ The life cycle:
 - `life_cycle.py`: `LifeCycle`, a worker from its start to its stop, with its threads.
   `single_lease.py` and `multi_lease.py` add elections.
 - `refusals.py` has the rules for restarting or replacing a worker that its store has refused.
+- `loggers.py` creates this package's loggers, so that a broken log handler stops nothing.
 - `systemd.py` reports to the service manager, and `inside_run.py` keeps workers from starting inside an isolated run.
 
 A *run*, which is one call of a job:
@@ -16,7 +17,6 @@ A *run*, which is one call of a job:
 - `user_code.py` wraps the call, with `django.py` for database connections.
 - `awaitable_results.py` and `event_loop.py` run an async job.
 - `outcome.py` classifies how the job ended, and `error_text.py` describes its error.
-- `log_handlers.py` keeps a broken log handler from losing that result.
 
 Other processes:
 

@@ -4,11 +4,12 @@ Django only closes broken connections between requests. Without the same cleanup
 database restart. Nothing in this module imports Django unless the application already has.
 """
 
-import logging
 import sys
 from collections.abc import Callable
 
-log = logging.getLogger("politics")
+from politics.runtime.loggers import guarded_logger
+
+log = guarded_logger("politics")
 
 
 def close_stale_connections(*, shared: bool = False, last: bool = False) -> None:

@@ -5,13 +5,13 @@ They are logged rather than raised because the attribute may belong to the appli
 """
 
 import inspect
-import logging
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 
 from election.runtime.loggers import enable_loggers
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 def log_warning(message: str) -> None:

@@ -1,11 +1,11 @@
 """How workers behave inside the process of an isolated run, which imports the application but must not run them."""
 
-import logging
 from typing import Protocol
 
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.stack import is_called_by_script
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 REIMPORTED_MAIN = "__mp_main__"
 """The name under which `multiprocessing` imports the main script again."""

@@ -52,15 +52,15 @@ from election.runtime.loggers import enable_loggers
 from election.runtime.overrides import new_thread
 from politics.runtime.child_processes import children_of_threads, end_at_exit
 from politics.runtime.error_text import safe_repr
-from politics.runtime.log_handlers import contain_handler_errors
+from politics.runtime.loggers import attribute_records_to_politics, guarded_logger
 from politics.runtime.outcome import is_success_exit
 from politics.runtime.stack import is_called_by_script
 from politics.runtime.supervisor import JobSupervisor
 from politics.runtime.time_limits import Stoppable, StopReason
 from politics.runtime.user_code import add_error_hint, main_thread_ended, user_code
 
-log = logging.getLogger("politics")
-contain_handler_errors(["politics", "election"])  # a worker may log before its life cycle begins
+log = guarded_logger("politics")
+attribute_records_to_politics(["politics", "election"])  # a worker may log before its life cycle begins
 
 EXIT_TIMED_OUT = 124
 """The exit status when a job did not return in time. `timeout` and `politics lock` use the same one."""
@@ -185,7 +185,7 @@ class LifeCycle:
     def begin(self, finished: Callable[[], object] = lambda: None) -> Self:
         """Start the life cycle's thread and return the life cycle. `finished` is called at the end."""
         self.call_when_finished(finished)
-        contain_handler_errors()
+        attribute_records_to_politics()
         enable_loggers()
         _register_exit_handler()
         warn_if_uwsgi_will_fork()

@@ -2,7 +2,6 @@
 
 import collections
 import functools
-import logging
 import threading
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
@@ -18,10 +17,11 @@ from election.retries import LogThrottle, OutageTracker
 from election.rules import MARK_CHECK_SECONDS
 from election.stores.prefix import adapter_of
 from politics.runtime.life_cycle import LifeCycle
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.takeovers import TakeoverLog
 from politics.runtime.time_limits import Stoppable, StopReason
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 class LeaseWatch:

@@ -16,14 +16,14 @@ the application may take it for stopped and set it up again, and cannot know whe
 """
 
 import functools
-import logging
 import weakref
 from dataclasses import replace
 from typing import Any
 
 from politics.runtime.life_cycle import LifeCycle, WorkerSetup, started_life_cycles, stop_life_cycles
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 MAX_LOGIN_SECONDS = 60.0
 """The longest wait for a refused life cycle to end. The store's timeouts normally end its last login much sooner."""

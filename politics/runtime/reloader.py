@@ -5,13 +5,13 @@ code, and still wins its share of the elections. Flask starts its reloader after
 at start-up.
 """
 
-import logging
 import os
 import sys
 
 from election.runtime.loggers import warn_once
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 def warn_if_in_reloader_parent() -> None:

@@ -3,15 +3,15 @@
 The handler is not called as well: most of them exit, which would cut the graceful shutdown short.
 """
 
-import logging
 import signal
 import sys
 
 from election.runtime.callables import is_defined_in, name_of
 from election.runtime.forks import call_after_fork
 from election.runtime.loggers import LOGGER_PREFIXES, enable_loggers, warn_once
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 _inherited_handler: object = None
 """The handler that this process had when it was forked. It was meant for the parent."""

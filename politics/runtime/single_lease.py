@@ -1,6 +1,5 @@
 """`LeaseLifeCycle`: the election loop for one lease. Win it, serve the term, and campaign again."""
 
-import logging
 import random
 from collections.abc import Callable
 from dataclasses import replace
@@ -16,10 +15,11 @@ from election.retries import LogThrottle, retrying
 from election.rules import View
 from election.term import Note
 from politics.runtime.life_cycle import LifeCycle
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.takeovers import TakeoverLog
 from politics.runtime.time_limits import Stoppable, StopReason
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 class LeaseLifeCycle(LifeCycle):

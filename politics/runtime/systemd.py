@@ -6,7 +6,9 @@ import math
 import os
 import socket
 
-log = logging.getLogger("politics")
+from politics.runtime.loggers import guarded_logger
+
+log = guarded_logger("politics")
 
 EXIT_SECONDS = 10.0
 """The time to release leases and exit, after the jobs have had their grace period."""

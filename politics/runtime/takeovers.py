@@ -1,15 +1,14 @@
 """`TakeoverLog`: says in the log when a lease was won from a leader that had died."""
 
-import logging
-
 from election.candidate import Plan
 from election.clock import Clock, wall_ms
 from election.durations import format_duration
 from election.record import Record, State
 from election.rules import View, is_own_takeover
 from election.term import Note
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 class TakeoverLog:

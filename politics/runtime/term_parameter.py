@@ -27,8 +27,9 @@ from typing import ForwardRef, get_args
 
 from election.runtime.callables import innermost, is_defined_in, layers_of, name_of, own_parameters, signature
 from election.runtime.loggers import enable_loggers, warn_once
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 BOUND_METHOD_ADVICE = "Register the method of an instance, as in jobs.every(60)(instance.method), or use a function"
 

@@ -1,7 +1,6 @@
 """Calls the application's jobs and hooks, with the cleanup that they need."""
 
 import contextlib
-import logging
 import os
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TypeVar
@@ -10,11 +9,12 @@ from election.runtime.forks import fork_detector
 from election.runtime.loggers import enable_loggers
 from politics.runtime import django
 from politics.runtime.error_text import causes_of, message_of
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.outcome import MainThreadEnded, WorkNeverRan
 from politics.runtime.reloader import warn_if_in_reloader_parent
 from politics.runtime.validation import describe_unrun_result
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 T = TypeVar("T")
 

@@ -3,7 +3,6 @@
 import difflib
 import functools
 import inspect
-import logging
 from collections.abc import Callable, Container, Iterable, Sequence
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -16,10 +15,11 @@ from election.runtime.greenlets import in_event_loop
 from politics._compat.subclasses import is_application_attribute, is_time_limit, may_be_application_name
 from politics.runtime.familiar_names import warn_of_familiar_attributes
 from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.stack import package_of
 from politics.runtime.term_parameter import check_call, keeps_default, report_term_parameter
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 METHODS = ("perform", "eligible", "on_elected", "on_lost", "on_event")
 

@@ -6,14 +6,14 @@ Only a plain function counts. An object, such as a Celery task or a click comman
 
 import contextlib
 import inspect
-import logging
 from collections.abc import Callable, Mapping
 from types import FunctionType
 
 from election.runtime.callables import innermost, name_of
 from election.runtime.loggers import enable_loggers, warn_once
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 def warn_of_decorators_above(jobs: Mapping[str, Callable[..., object]]) -> None:

@@ -29,6 +29,7 @@ from election.term import RESIGN_REQUESTED, Note
 from politics.health.divided_work import format_ranges
 from politics.runtime.error_text import safe_repr
 from politics.runtime.life_cycle import print_if_no_logging
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.multi_lease import LeaseWatch, MultiLeaseLifeCycle, PolledStore
 from politics.runtime.outcome import TIME_LIMIT_EXCEEDED, Ending, Outcome
 from politics.runtime.time_limits import Limits, Stoppable, StopReason
@@ -51,7 +52,7 @@ from politics.worker.slots import may_be_lost
 from politics.worker.streak import FailureStreak
 from politics.worker.term import Term
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 ShardWork = Callable[[int, Term], object]
 

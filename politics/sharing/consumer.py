@@ -7,7 +7,6 @@ unresponsive for two lease periods, failed, was asked to stop, or belonged to a 
 
 from __future__ import annotations
 
-import logging
 import math
 import random
 import secrets
@@ -20,11 +19,12 @@ from typing import NamedTuple, Protocol
 from election import LeasePolicy
 from election.clock import Clock
 from election.retries import LogThrottle, backoff
+from politics.runtime.loggers import guarded_logger
 from politics.sharing.assignment_table import BATCH_TARGET_SECONDS, ItemAssignment, ItemOutcome, next_batch_size
 from politics.sharing.coordinator import FinishedItems
 from politics.sharing.item_term import ItemTerm, Proof
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 FINAL_REPORT_SECONDS = 1.0
 """How long a stopping consumer waits for a coordinator to accept its last report."""

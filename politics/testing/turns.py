@@ -18,6 +18,7 @@ from typing import Any
 
 from election.durations import Duration, total_seconds
 from election.testing import FakeClock
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.stack import frame_of, package_of
 
 START_DATE = datetime(2030, 1, 1, tzinfo=UTC)
@@ -296,7 +297,7 @@ class WorkerClock(FakeClock):
             return not isinstance(threading.current_thread(), TurnThread)
 
         self.closed = True
-        log = logging.getLogger("politics")
+        log = guarded_logger("politics")
         log.addFilter(is_from_other_thread)
         try:
             while self.waiting:

@@ -9,7 +9,6 @@ A process that is killed cannot, so the order means "not known to have ended", a
 """
 
 import atexit
-import logging
 import os
 from collections.abc import Callable
 
@@ -18,9 +17,10 @@ from election.cell import write_orders
 from election.record import Record
 from election.runtime.forks import ProcessLocal
 from election.runtime.process_tags import own_tag
+from politics.runtime.loggers import guarded_logger
 from politics.worker.triggers import ABANDONED, AbandonedJob, read_abandoned
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 _still_running = ProcessLocal(dict[LeaseTerm, AbandonedJob])
 """The job that was abandoned under each term of this process."""

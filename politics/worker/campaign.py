@@ -1,6 +1,5 @@
 """`TokenLifeCycle`: plans the first iteration, runs those that are due while it leads, and releases the lease."""
 
-import logging
 import math
 from collections.abc import Callable, Mapping
 from typing import Protocol
@@ -16,6 +15,7 @@ from election.rules import View, is_own_takeover
 from election.term import Note
 from politics.peers.peer import Peer
 from politics.runtime.error_text import safe_repr
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.outcome import classify, classify_before_job
 from politics.runtime.single_lease import LeaseLifeCycle
 from politics.runtime.user_code import user_code
@@ -33,7 +33,7 @@ from politics.worker.term import Term
 from politics.worker.term_log import TermLog
 from politics.worker.yielding import Health, releases_unused, should_yield, waits_after_term
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 ITERATION_OVER_REASON = "the slot is over"
 """An event `reason`, so its wording is API. The log calls a slot an iteration."""

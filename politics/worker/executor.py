@@ -13,6 +13,7 @@ from typing import Any
 from election import Event, LeadershipLost
 from election.durations import format_run_time
 from election.events import EventKind, OnEvent, emit_event
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.outcome import CANCELED, Ending, Outcome, classify_before_job, without_exit
 from politics.runtime.supervisor import JobSupervisor
 from politics.runtime.time_limits import JobProcess, Limits
@@ -20,7 +21,7 @@ from politics.worker.attempts import Retry
 from politics.worker.history.recorder import RunRecorder
 from politics.worker.term import Term
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 Work = Callable[[Term], object]
 

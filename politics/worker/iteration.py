@@ -17,6 +17,7 @@ from election.events import EventKind
 from election.retries import LogThrottle, backoff, retrying
 from election.term import Note
 from politics.runtime.error_text import shorten
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.outcome import Ending, Outcome, TimeLimitExceeded
 from politics.runtime.time_limits import Limits
 from politics.worker.abandoned import mark_ended, mark_still_running
@@ -28,7 +29,7 @@ from politics.worker.swallowed_stops import warn_if_stop_was_swallowed
 from politics.worker.term import Term
 from politics.worker.triggers import cancels
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 SLOW_RUN_SECONDS = 1.0
 """A shorter run is not to blame if the next one is due: it has usually started late."""

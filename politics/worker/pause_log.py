@@ -1,13 +1,13 @@
 """`PauseLog`: says in the log when an operator has paused or resumed a job."""
 
-import logging
 import shlex
 from collections.abc import Mapping
 from typing import Any
 
 from election.record import PAUSED, Record, State
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 class PauseLog:

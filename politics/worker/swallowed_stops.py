@@ -1,12 +1,11 @@
 """The warning about a job that catches its stop request and returns, so that a partial run counts as done."""
 
-import logging
-
 from election.runtime.forks import ProcessLocal
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.outcome import Ending, Outcome
 from politics.worker.term import Term
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 _warned_jobs = ProcessLocal(set[str])
 """`warn_once` would not do, because the message has a different fencing token in each run."""

@@ -9,10 +9,11 @@ from election import Event
 from election.events import EventKind
 from election.record import Record, State
 from politics.runtime.life_cycle import LifeCycle, print_if_no_logging
+from politics.runtime.loggers import guarded_logger
 from politics.worker.agenda import Agenda
 from politics.worker.term import Term
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 _SETTING_OF_UNIT = {"slot": "iteration_length", "tick": "a schedule"}
 

@@ -6,7 +6,6 @@ import asyncio
 import concurrent.futures
 import contextlib
 import itertools
-import logging
 import secrets
 import threading
 from collections.abc import Sequence
@@ -16,6 +15,7 @@ from functools import partial
 from weakref import WeakKeyDictionary
 
 from discovery.errors import ConnectionLost, ServiceOnLoan
+from discovery.loggers import guarded_logger
 from discovery.registry.lending.lender import check_ttl, printable_holder
 from discovery.registry.lending.own_loans import LoanEntry
 from discovery.registry.lending.waiter import RETRY_SECONDS, LoanWaiter, Reservation, Terms
@@ -31,7 +31,7 @@ TIMEOUT_SECONDS = 1.0
 """The timeout of calls that are optional: status queries, and returning a lost loan."""
 MAX_STATUS_THREADS = 16
 MAX_HOLDERS_SHOWN = 3
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 class Borrowing:

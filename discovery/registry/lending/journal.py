@@ -7,17 +7,17 @@ import contextlib
 import functools
 import hashlib
 import json
-import logging
 import math
 import os
 from pathlib import Path
 
+from discovery.loggers import guarded_logger
 from discovery.registry.lending.rules import DEFAULT_TTL_SECONDS, MAX_TTL_SECONDS, LoanRecord, held_until
 from election.clock import uptime
 from election.retries import LogThrottle
 
 FORMAT_VERSION = 1
-_warn = LogThrottle(logging.getLogger("discovery")).warn
+_warn = LogThrottle(guarded_logger("discovery")).warn
 
 
 class Journal:

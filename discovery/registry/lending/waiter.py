@@ -7,7 +7,6 @@ owner, so nothing is polled over the network.
 
 from __future__ import annotations
 
-import logging
 import random
 import threading
 from collections.abc import Callable, Sequence
@@ -25,6 +24,7 @@ from discovery.errors import (
     ServiceNotFound,
     ServiceOnLoan,
 )
+from discovery.loggers import guarded_logger
 from discovery.registry.lending import rules
 from discovery.registry.lending.lender import CLIENT_PREFIX
 from discovery.registry.lending.own_loans import LoanEntry, explain_own_loan
@@ -42,7 +42,7 @@ RETRY_SECONDS = 0.5
 """The delay before a failed request is repeated."""
 CONFIRM_TIMEOUT_SECONDS = 5.0
 _TRANSIENT_ERRORS = (ConnectionLost, ServiceNotFound, NoSuchObject, LoanLost)
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,6 @@ import decimal
 import enum
 import functools
 import json
-import logging
 import os
 import re
 import uuid
@@ -29,6 +28,7 @@ from numbers import Integral, Real
 from typing import Any, TypeVar
 
 from discovery.errors import BadMessage, CannotTravel
+from discovery.loggers import guarded_logger
 from discovery.remote.encoding.budget import (
     MAX_DEPTH,
     MAX_DIGITS,
@@ -57,7 +57,7 @@ from discovery.safe_regex import MAX_PATTERN, ForeignPattern
 
 __all__ = ["MAX_DEPTH", "Codec", "Unknown", "by_text", "by_value", "describe"]
 
-log = logging.getLogger("discovery")
+log = guarded_logger("discovery")
 _outdated_classes = set[type]()
 """The classes whose dropped fields have been logged. Field names are no part of the key: the sender chooses them."""
 

@@ -2,7 +2,6 @@
 
 import functools
 import json
-import logging
 import secrets
 import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -11,7 +10,7 @@ from http import HTTPStatus
 from election.errors import StoreUnavailable
 from election.register import Cell, FullRegister, Hints, is_lease_key, lease_names, store_identity
 from election.runtime.forks import ProcessLocal
-from election.runtime.loggers import warn_once
+from election.runtime.loggers import guarded_logger, warn_once
 from election.stores.kubernetes.connection import ClusterSettings, KubernetesConnection
 from election.stores.kubernetes.leases import (
     KIND_LABEL,
@@ -28,7 +27,7 @@ from election.stores.kubernetes.login import Login
 from election.stores.kubernetes.session import VERBS, KubernetesSession, RequestRefused, parse_body, permission_advice
 from election.stores.notifications import HintListener, HintStream, shut_down
 
-log = logging.getLogger("election")
+log = guarded_logger("election")
 
 IDENTITY_CELL = "\tpolitics identity"
 ACCESS_REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 import random
 import signal
@@ -17,9 +16,10 @@ from election.retries import backoff
 from politics.runtime.daemon import EXIT_TIMED_OUT
 from politics.runtime.error_text import describe_exit
 from politics.runtime.life_cycle import LifeCycle
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.process_tree import TERMINATE_SECONDS, can_list_children
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 RELEASE_SECONDS = 2.0
 """Extra time, beyond their own grace period, that the processes get to release their jobs."""

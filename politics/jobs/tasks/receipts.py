@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import threading
 import uuid
@@ -26,8 +25,9 @@ from politics.jobs.status import JobStatus, read_job, status
 from politics.jobs.tables import JobState
 from politics.jobs.typed_json import dumps, loads
 from politics.jobs.validation import error_summary
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 REFERENCE_KEY = "politics.result"
 """For a result in memcached, the database stores a dict that maps this key to the memcached key."""

@@ -9,7 +9,6 @@ import base64
 import contextlib
 import hmac
 import ipaddress
-import logging
 import mimetypes
 import socket
 import time
@@ -32,9 +31,10 @@ from election.clock import SystemClock
 from election.retries import LogThrottle
 from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.parts import PageParts
+from politics.runtime.loggers import guarded_logger
 from politics.worker.history.reader import read_history
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 CHANGE_POLL_SECONDS = 0.1
 """How often each stream checks for changes."""

@@ -7,7 +7,6 @@ does not delay the others.
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 import threading
 import time
@@ -29,12 +28,13 @@ from politics.ops.overview.summaries import store_errors
 from politics.ops.overview.timeline import History
 from politics.peers.directory import MULTICAST_RETRY_SECONDS, listening
 from politics.peers.peer import Peer
+from politics.runtime.loggers import guarded_logger
 from politics.settings import interfaces
 
 if TYPE_CHECKING:
     from politics.jobs.admin import JobAdmin, QueueStats
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 POLL_SECONDS = 1.0
 MIN_POLL_SECONDS = 0.2

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import logging
 import math
 import threading
 from collections import Counter
@@ -22,6 +21,7 @@ from typing import Any
 from discovery.errors import CannotTravel
 from election import LeaseTerm, StoreUnavailable
 from election.clock import Clock
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.user_code import user_code_failed
 from politics.sharing.assignment_table import ItemAssignment, ItemOutcome, ReturnedItem, Session, first_fence
 from politics.sharing.coordinator import Coordinator, FinishedItems
@@ -39,7 +39,7 @@ from politics.sharing.feeds.state import FeedState
 from politics.sharing.feeds.streaming_table import StreamingTable
 from politics.sharing.progress import WINDOW_ITEMS
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 MAX_POSITION_BYTES = 112
 """The most space that a source position may take in the record."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import encodings.idna  # noqa: F401 - see `Feed`
-import logging
 import random
 import shlex
 import sys
@@ -29,6 +28,7 @@ from election.term import Note
 from election.validation import check_number
 from politics.leading.leader_loop import LeaderLoop, Options
 from politics.runtime.life_cycle import stop_life_cycles
+from politics.runtime.loggers import guarded_logger
 from politics.settings import find_store
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
@@ -42,7 +42,7 @@ from politics.sharing.feeds.state import FeedState
 from politics.sharing.item_term import session_timeout_seconds
 from politics.worker.iteration import write_metadata
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 class Feed:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import threading
 from collections.abc import Iterator
 from typing import Any, Self, Unpack
@@ -19,6 +18,7 @@ from election.runtime.forks import fork_detector
 from election.stores import address_of
 from politics.leading.leader_loop import Options, check_options
 from politics.leading.lease_server import decode_address
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.user_code import user_code_failed
 from politics.settings import find_store
 from politics.sharing.agenda import COORDINATOR_KEY
@@ -33,7 +33,7 @@ from politics.sharing.feeds.loop_exit import count_exit_references, loop_exit_er
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.item_term import ItemTerm
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 MAX_BATCH_ITEMS = 512
 FIXED_FEEDER_WAIT_POLLS = 10

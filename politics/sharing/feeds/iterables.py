@@ -5,7 +5,6 @@ from __future__ import annotations
 import abc
 import inspect
 import itertools
-import logging
 import os
 import threading
 import zlib
@@ -16,12 +15,13 @@ from typing import Any
 
 from discovery.errors import CannotTravel
 from election.runtime.loggers import warn_once
+from politics.runtime.loggers import guarded_logger
 from politics.sharing.feeds.attempts import describe_error
 from politics.sharing.feeds.position import CheckedPosition
 from politics.sharing.feeds.sources import Source, SourceChanged, SourceItems, first_item
 from politics.sharing.progress import WINDOW_ITEMS
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 REPLAY_ITEMS = 2 * WINDOW_ITEMS
 """How many recent items of a one-shot iterator are kept for replay."""

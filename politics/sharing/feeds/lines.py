@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 import time
@@ -12,13 +11,14 @@ from typing import Any
 
 from discovery.errors import CannotTravel
 from election.validation import check_number
+from politics.runtime.loggers import guarded_logger
 from politics.sharing.feeds.encoding import MAX_ITEM_BYTES, JoinedLines, from_buffered, pack
 from politics.sharing.feeds.partial_line import PartialLine
 from politics.sharing.feeds.position import CheckedPosition
 from politics.sharing.feeds.sources import POLL_SECONDS, Source, SourceItems
 from politics.sharing.feeds.textfile import CHECKSUM_BYTES, FileChanged, TextFile
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 def lines(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import glob
-import logging
 import os
 import time
 from contextlib import suppress
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import IO
 
 from election.clock import uptime
+from politics.runtime.loggers import guarded_logger
 from politics.sharing.feeds.sources import POLL_SECONDS
 
 QUIET_SECONDS = 5.0
@@ -20,7 +20,7 @@ OLD_FILE_SECONDS = 60.0
 OWN_WRITER_WAIT_SECONDS = 60.0
 """The longest wait if this process itself has the file open for writing: the writer may be waiting for the feed."""
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 class PartialLine:

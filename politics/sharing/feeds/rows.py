@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import logging
 import re
 import time
 import unicodedata
@@ -18,10 +17,11 @@ from uuid import UUID
 from discovery.errors import CannotTravel
 from election.runtime.loggers import warn_once
 from election.validation import check_number
+from politics.runtime.loggers import guarded_logger
 from politics.sharing.feeds.encoding import pack, unpack
 from politics.sharing.feeds.sources import POLL_SECONDS, Source, SourceChanged, SourceItems
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 
 def rows(

@@ -11,7 +11,6 @@ import codecs
 import contextlib
 import gzip
 import importlib
-import logging
 import lzma
 import os
 import re
@@ -24,8 +23,9 @@ from pathlib import Path
 from typing import IO, Any, Self
 
 from discovery.errors import CannotTravel
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 BLOCK_BYTES = 1 << 20
 SAMPLE_BYTES = 1 << 24

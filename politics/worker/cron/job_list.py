@@ -5,7 +5,6 @@ job it is. Each process of the scheduler adds its own jobs to the cell, since th
 """
 
 import hashlib
-import logging
 import math
 import zlib
 from collections.abc import Iterable, Set
@@ -16,8 +15,9 @@ from election.errors import BadPolicy, BadRecord
 from election.record import MAX_CELL_BYTES, check_name, is_retired
 from election.retries import LogThrottle
 from election.runtime.loggers import warn_once
+from politics.runtime.loggers import guarded_logger
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 CELL_SIZES_BYTES = (1 << 10, 1 << 12, 1 << 14, MAX_CELL_BYTES)
 """The cell is padded to one of these sizes, for the same reason as a run history."""

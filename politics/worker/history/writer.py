@@ -3,7 +3,6 @@
 import contextlib
 import copy
 import functools
-import logging
 import threading
 from collections import deque
 
@@ -14,10 +13,11 @@ from election.retries import LogThrottle
 from election.runtime.greenlets import join_thread
 from election.runtime.overrides import new_thread
 from election.stores import is_network_store
+from politics.runtime.loggers import guarded_logger
 from politics.worker.history.crashes import add_unfinished_run
 from politics.worker.history.runs import MAX_RUNS, RunRecord, add_run, decode_runs, encode_runs, history_key
 
-log = logging.getLogger("politics")
+log = guarded_logger("politics")
 
 CLOSE_TIMEOUT_SECONDS = 1.0
 """How long a stopping process waits for its last runs to be written."""

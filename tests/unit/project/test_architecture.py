@@ -43,16 +43,17 @@ LAYERS = {
         "_compat": "",
         "errors": "",
         "interfaces": "",
+        "loggers": "",
         "signals": "",
         "addresses": "interfaces",
         "safe_regex": "errors",
-        "beacon": "_compat errors addresses interfaces",
-        "board": "errors beacon",
-        "tuples": "errors",
-        "remote": "_compat errors addresses safe_regex",
-        "rings": "errors addresses safe_regex beacon tuples remote",
-        "registry": "_compat errors addresses interfaces signals beacon board tuples remote rings",
-        "http": "errors remote registry",
+        "beacon": "_compat errors loggers addresses interfaces",
+        "board": "errors loggers beacon",
+        "tuples": "errors loggers",
+        "remote": "_compat errors loggers addresses safe_regex",
+        "rings": "errors loggers addresses safe_regex beacon tuples remote",
+        "registry": "_compat errors loggers addresses interfaces signals beacon board tuples remote rings",
+        "http": "errors loggers remote registry",
     },
     "politics": {
         "__init__": f"health name_clash ops {CORE} {ADD_ONS}",
@@ -61,7 +62,7 @@ LAYERS = {
         "name_clash": "",
         "settings": "_compat",
         "health": "_compat runtime worker",
-        "metrics": "health",
+        "metrics": "health runtime",
         "peers": "_compat name_clash settings runtime",
         "runtime": "_compat name_clash settings",
         "worker": "_compat settings peers runtime",
@@ -307,6 +308,12 @@ def is_introspection(node):
 def test_exactly_the_listed_files_use_introspection():
     found = {module.as_posix() for module in MODULES if any(map(is_introspection, ast.walk(tree(module))))}
     assert found == INTROSPECTING
+
+
+def test_every_logger_is_guarded():
+    """Otherwise an application's log filter could end the thread that logs."""
+    unguarded = re.compile(r"""getLogger\((__name__|"(politics|election|discovery))""")
+    assert [str(module) for module in MODULES if unguarded.search((ROOT / module).read_text())] == []
 
 
 def test_every_module_has_a_docstring():

@@ -1,4 +1,4 @@
-"""A log handler that raises neither stops a worker nor loses a run's result."""
+"""A log handler that raises neither stops one of our threads nor loses a run's result."""
 
 import subprocess
 import sys
@@ -82,22 +82,72 @@ def test_handler_may_still_exit():
     assert run_python(EXITS_ON_AN_ERROR).returncode == 7
 
 
-FINDS_THE_CALLER = """
-import inspect, logging
-from politics import TokenWorker
+LOGS_THROUGH_A_BROKEN_FILTER = """
+import importlib, logging, sys
 
-class Intercept(logging.Handler):
-    def emit(self, record):
-        frame = inspect.currentframe().f_back
-        while frame.f_code.co_filename == logging.__file__:
-            frame = frame.f_back
-        print(frame.f_globals["__name__"].partition(".")[0])
-
-logging.basicConfig(level="INFO", handlers=[Intercept()])
-worker = TokenWorker(group="g", store="memory://", lease_ttl=2, announce=False)
-worker.process(lambda: worker.stop())
+handler = logging.StreamHandler()
+handler.addFilter(lambda record: 1 / 0)
+logging.basicConfig(handlers=[handler])
+importlib.import_module(sys.argv[1]).log.warning("our record")
 """
 
 
-def test_handler_that_walks_the_stack_as_loguru_does_attributes_a_workers_records_to_politics():
-    assert set(run_python(FINDS_THE_CALLER).stdout.split()) == {"politics"}
+@pytest.mark.parametrize(
+    "module",
+    ["election.renewer", "discovery.registry.health", "discovery.remote.listener", "politics.integrations.logs"],
+)
+def test_logger_is_guarded_in_a_process_without_a_worker(module):
+    ended = run_python(LOGS_THROUGH_A_BROKEN_FILTER, module)
+    assert ended.returncode == 0, ended.stderr
+    assert "ZeroDivisionError" in ended.stderr
+    assert "our record" in ended.stderr
+
+
+INTERCEPTED_BY_LOGURU = """
+import inspect, logging, sys, threading
+from loguru import logger
+
+logged = threading.Event()
+
+class Intercept(logging.Handler):
+    def emit(self, record):
+        frame, depth = inspect.currentframe().f_back, 1
+        while frame.f_code.co_filename == logging.__file__:
+            frame, depth = frame.f_back, depth + 1
+        logger.opt(depth=depth).info(record.name)
+        logged.set()
+
+logging.basicConfig(level="DEBUG", handlers=[Intercept()])
+logger.add(sys.stdout, format="{message}", filter=sys.argv[1])
+"""
+RUNS_A_WORKER = """
+from politics import TokenWorker
+worker = TokenWorker(group="g", store="memory://", lease_ttl=2, announce=False)
+worker.process(lambda: worker.stop())
+"""
+TAKES_A_LOCK = """
+from politics import Lock
+with Lock("stock", store="memory://"):
+    pass
+"""
+PROVIDES_A_SERVICE = """
+from politics import Registry
+with Registry("shop", store="memory://") as registry:
+    registry.register("Prices", object(), check=lambda: False)
+    logged.wait()
+"""
+
+
+@pytest.mark.parametrize(
+    ("program", "module", "loggers"),
+    [
+        (RUNS_A_WORKER, "politics", {"politics", "election"}),
+        (TAKES_A_LOCK, "election", {"election"}),
+        (PROVIDES_A_SERVICE, "discovery", {"discovery"}),
+        ("from politics.jobs.job import log; log.info('a job')", "politics", {"politics"}),
+    ],
+    ids=["worker", "lock", "registry", "queue"],
+)
+def test_loguru_filter_selects_our_records(program, module, loggers):
+    ended = run_python(INTERCEPTED_BY_LOGURU + program, module)
+    assert set(ended.stdout.split()) >= loggers, ended.stderr
