@@ -96,10 +96,10 @@ def test_pause_outlasts_the_expiry_and_a_holiday(calendar, fake_store):
 def test_refresh_changes_only_the_time_and_emits_no_event(calendar, fake_store):
     events = []
     with scheduler("@yearly", [], on_event=events.append), scheduler("@yearly", [], on_event=events.append):
-        calendar.run_until(2030, 1, 20)  # the first read after a term, whatever causes it, reports the term's end
+        calendar.run_until(2030, 1, 11)
         before = look(fake_store.link(), JOB)
         events.clear()
-        calendar.run_until(2030, 1, 28)
+        calendar.run_until(2030, 1, 19)
         after = look(fake_store.link(), JOB)
         assert events == []
     assert (after.at_ms - before.at_ms) // 86_400_000 == 8
