@@ -151,12 +151,17 @@ class Lead:
             other_requests = self._task.uncancel()  # withdraws our request, and returns how many are left
             # Before Python 3.13, a `TaskGroup` whose task has failed leaves a request behind. It was handled long ago,
             # like any other that precedes ours and is not propagating now.
-            if _first_cancel_message(exc) == (self._lost_reason,):
-                self._cancelling = max(self._cancelling, min(other_requests, self._requests_at_loss))
+            lost_first = _first_canceller(exc)
+            if lost_first and (lost_first is self or self._has_outlived(lost_first)):
+                self._cancelling = max(self._cancelling, min(other_requests, lost_first._requests_at_loss))
             is_cancelled_only_by_us = other_requests <= self._cancelling
         await self._release()
         if is_cancelled_only_by_us and exc_type is not None and issubclass(exc_type, asyncio.CancelledError):
             raise LeadershipLost(self._lost_reason) from exc
+
+    def _has_outlived(self, other: "Lead") -> bool:
+        """Return whether `other` is a block of the same task that has already ended, such as one nested in this one."""
+        return other._task is self._task and other._exited.is_set()
 
     def _request_release(self) -> None:
         self._exited.set()
@@ -211,7 +216,9 @@ class Lead:
             self._lost_reason = reason
             if self._cancel:
                 self._cancelled = True
-                self._task.cancel(reason)
+                message = _LossMessage(reason)
+                message.sender = self
+                self._task.cancel(message)
 
     def _report_end_of_task(self, _task: object) -> None:
         """Log a usage error. `__aexit__` removes this callback, so it runs only if the block outlives its task."""
@@ -247,17 +254,23 @@ class Lead:
             self._request_release()
 
 
-def _first_cancel_message(error: BaseException | None) -> tuple[object, ...] | None:
-    """Return the `args` of the cancellation that began to unwind the block, or None if there is none.
+class _LossMessage(str):
+    """The message of the cancellation that interrupts a block whose lease is lost."""
+
+    sender: Lead
+
+
+def _first_canceller(error: BaseException | None) -> Lead | None:
+    """Return the `Lead` whose cancellation began to unwind the block, or None if something else did.
 
     A later one may have interrupted its clean-up. One that a timeout or a task group has turned into an error is over.
     """
     message = None
     while error is not None and not isinstance(error, TimeoutError | BaseExceptionGroup):
         if isinstance(error, asyncio.CancelledError):
-            message = error.args
+            message = error.args[0] if error.args else None
         error = error.__context__
-    return message
+    return message.sender if isinstance(message, _LossMessage) else None
 
 
 def lead(name: str, *, cancel: bool = True, time_limit: Duration | None = None, **options: Unpack[Options]) -> Lead:

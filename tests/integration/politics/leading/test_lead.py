@@ -132,9 +132,9 @@ def test_external_cancellation_propagates_when_the_lease_is_lost_too(old_store: 
     run(old_store, main)
 
 
-def request_handover(store: str) -> None:
+def request_handover(store: str, name: str = "billing") -> None:
     with contextlib.closing(open_register(store)) as register:
-        ask_to_resign(register, "billing")
+        ask_to_resign(register, name)
 
 
 async def fail() -> None:
@@ -211,6 +211,32 @@ def test_loss_after_a_handled_task_group_error_raises_leadership_lost(
             await wait()
 
     with pytest.raises(LeadershipLost):
+        asyncio.run(body())
+
+
+@pytest.mark.parametrize("shuts_down", [False, True])
+@pytest.mark.parametrize(("first", "second"), [("billing", "stock"), ("stock", "billing")])
+def test_loss_of_two_nested_leases_after_a_handled_task_group_error(
+    old_store: str, first: str, second: str, shuts_down: bool
+) -> None:
+
+    async def body() -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        async with lead("billing", store=old_store, lease_ttl=TTL), lead("stock", store=old_store, lease_ttl=TTL):
+            await handle_a_task_group_error()
+            try:
+                request_handover(old_store, first)
+                await wait_forever()
+            finally:
+                if shuts_down:
+                    task.cancel()
+                    with contextlib.suppress(asyncio.CancelledError):
+                        await wait_forever()
+                request_handover(old_store, second)
+                await wait_forever()
+
+    with pytest.raises(asyncio.CancelledError if shuts_down else LeadershipLost):
         asyncio.run(body())
 
 
