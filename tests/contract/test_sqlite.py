@@ -92,6 +92,39 @@ def test_repaired_permissions_take_effect_at_the_next_attempt(user: str) -> None
     assert "written: True" in output
 
 
+READ_ONLY_FILE = """
+import contextlib, os, tempfile
+from pathlib import Path
+from election import StoreUnavailable, open_register
+
+with tempfile.TemporaryDirectory() as folder:
+    open_register(f"sqlite:///{folder}/imports.db").swap("a", b"", None)  # while every module is still readable
+if os.getuid() == 0:  # permissions do not bind root
+    os.setuid(65534)
+with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+    path = Path(folder, "store.db")
+    other = open_register(f"sqlite:///{path}")
+    other.swap("a", b"", None)
+    path.chmod(0o400)
+    register = open_register(f"sqlite:///{path}")
+    descriptors = []
+    for _ in range(20):
+        with contextlib.suppress(StoreUnavailable):
+            register.swap("b", b"", None)
+        descriptors.append(len(os.listdir("/dev/fd")))
+    print("leaked:", descriptors[-1] - descriptors[0])
+    path.chmod(0o600)
+    print("written:", bool(register.swap("b", b"", None)))
+"""
+
+
+def test_writes_to_a_read_only_file_leak_no_descriptors_beside_another_connection() -> None:
+    with python(READ_ONLY_FILE) as process:
+        _, output = process.result()
+    assert "leaked: 0" in output
+    assert "written: True" in output
+
+
 @pytest.mark.parametrize("whole", [True, False])
 def test_all_clients_switch_to_the_new_file_after_deletion(path: Path, register: Register, whole: bool) -> None:
     version = register.swap("a", b"old", None)
