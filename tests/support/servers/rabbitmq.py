@@ -43,6 +43,8 @@ class RabbitMQ(ServerProcess):
         port, others = free_port(), free_port()
         here, node = tempfile.mkdtemp(prefix="politics-rabbitmq-"), f"politics{port}@localhost"
         link_modules(program, Path(here, "modules"))
+        self.data = Path(here, "mnesia")
+        """The directory with its queues and messages."""
         threads = "+S 1:1 +SDcpu 1:1 +SDio 1 +sbwt none"
         erlang = f"-noinput -sname {node} -kernel inet_dist_use_interface {{127,0,0,1}} {threads} +L"
         self.tls_port = free_port()
@@ -57,7 +59,7 @@ class RabbitMQ(ServerProcess):
             "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
             "RABBITMQ_NODE_PORT": str(port),
             "RABBITMQ_DIST_PORT": str(others),
-            "RABBITMQ_MNESIA_BASE": f"{here}/mnesia",
+            "RABBITMQ_MNESIA_BASE": str(self.data),
             "RABBITMQ_LOG_BASE": f"{here}/log",
             "RABBITMQ_CONFIG_FILE": f"{here}/rabbitmq",
             "RABBITMQ_CONF_ENV_FILE": f"{here}/environment",
