@@ -4,6 +4,9 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any
 
+REFUSED_LOGIN_CODES = (403, 530)
+"""AMQP's reply codes for a refused login and a refused virtual host."""
+
 
 class SendLater(Exception):
     """The tick is still unsent, and a retry may succeed."""
@@ -39,11 +42,14 @@ class Broker:
         """Return the scheduler's producer, once the broker has responded on its connection.
 
         Raises:
-            SendLater: the broker is unreachable, or does not let us in.
+            SendLater: the broker is unreachable.
+            amqp.AMQPError: RabbitMQ refuses the login. That ends plain beat too, so that a deployment with wrong
+                credentials fails, and a restart can read new ones.
         """
         connection = self._scheduler.connection
-        with self._expecting_outage():
+        with self._expecting_outage(fatal_codes=REFUSED_LOGIN_CODES):
             connection.ensure_connection(max_retries=1, interval_start=0)
+        with self._expecting_outage():
             producer = self._scheduler.producer
             driver = connection.transport.driver_name
             ping_with_reconnect = connection.ensure(
@@ -66,11 +72,13 @@ class Broker:
         vars(self._scheduler).pop("producer", None)
 
     @contextlib.contextmanager
-    def _expecting_outage(self) -> Iterator[None]:
+    def _expecting_outage(self, fatal_codes: tuple[int, ...] = ()) -> Iterator[None]:
         try:
             yield
         except self.errors as exc:
             self.disconnect()
+            if getattr(exc, "reply_code", None) in fatal_codes:
+                raise
             raise SendLater(str(exc)) from exc
 
 

@@ -156,6 +156,7 @@ class LeaderScheduler(Scheduler):
 
     - A broker outage loses no ticks. An entry that cannot be sent is logged and skipped; if the broker rejects it, it
       first blocks the others for one lease. A beat that hangs hands over after a minute.
+    - Beat exits if RabbitMQ refuses its login or virtual host.
     - If the broker rejects a later message of a tick, or `apply_entry` raises a database error of Django before it has
       sent anything, `apply_entry` is called once more. After any other error of `apply_entry`, the tick is skipped.
     - A new leader sends nothing until it has read django-celery-beat's database.
@@ -263,9 +264,8 @@ class LeaderScheduler(Scheduler):
                 log.error("%s: %s", self._candidate.name, exc)
             threading.Event().wait(self._policy.poll)
             return None
-        level = (
-            logging.DEBUG if self._politics_is_delayed else logging.INFO
-        )  # during a delay, each retry is an election
+        # During a delay, each retry is an election.
+        level = logging.DEBUG if self._politics_is_delayed else logging.INFO
         log.log(level, "%s: this beat is the leader (fence %d)", term.name, term.fence)
         self._politics_streak.start()
         threading.Thread(target=self._watch, args=(term, threading.get_ident()), daemon=True).start()

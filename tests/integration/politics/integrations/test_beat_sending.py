@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from amqp.exceptions import AccessRefused, NotAllowed
 from celery import Celery, Task
 from celery.beat import BeatLazyFunc, Scheduler
 from celery.result import EagerResult
@@ -148,6 +149,21 @@ def test_task_that_rabbitmq_never_reads_needs_publisher_confirms(make_beat: Make
         channel = stack.enter_context(rabbitmq.connection()).channel()
         arrived = [until(lambda: channel.basic_get("celery")).headers["politics_tick"] for _ in range(3)]
     assert arrived[1] == ticks[1 + lost]
+
+
+@pytest.mark.nightly
+@pytest.mark.xdist_group("rabbitmq")
+@pytest.mark.parametrize(
+    ("url", "error"),
+    [("amqp://guest:wrong@{}", AccessRefused), ("amqp://{}/missing", NotAllowed)],
+    ids=["password", "virtual host"],
+)
+def test_login_that_rabbitmq_refuses_ends_beat(
+    make_beat: MakeBeat, rabbitmq: RabbitMQ, caplog: pytest.LogCaptureFixture, url: str, error: type[Exception]
+) -> None:
+    beat = make_beat(broker_url=url.format(f"127.0.0.1:{rabbitmq.port}"), politics_lease_ttl=STEADY_TTL)
+    with pytest.raises(error):
+        tick_until(beat, lambda: "ACCESS_REFUSED" in caplog.text or "NOT_ALLOWED" in caplog.text)
 
 
 class Tenants(Scheduler):
