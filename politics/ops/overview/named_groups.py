@@ -16,7 +16,7 @@ from politics.ops.overview.processes import LiveProcesses
 from politics.ops.overview.row import Row
 from politics.ops.overview.snapshot import PollCache
 from politics.peers.peer import has_job
-from politics.worker.cron.job_list import read_job_list
+from politics.worker.cron.job_list import decode_jobs, list_key, read_job_list
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
 
 LIST_JOBS_SECONDS = 10.0
@@ -53,9 +53,11 @@ class NamedGroups:
         """Return the names, with each scheduler replaced by its jobs, and each prefix by its groups."""
         snapshot.fetch(self.names)
         # 1. A name may be a scheduler's.
+        due = [name for name in self.names if self._may_be_scheduler(name, snapshot) and self._is_job_list_due(name)]
+        snapshot.fetch(due, key=list_key)
         with contextlib.suppress(StoreUnavailable):  # the rows report it
-            for name in self.names:
-                if name in snapshot.cells and self._is_job_list_due(name):
+            for name in due:
+                if list_key(name) in snapshot.cells:
                     self._read_jobs(name, snapshot, live)
         # 2. A name may also be a prefix. `_find_under` relies on the jobs from step 1.
         for name in self.names:
@@ -97,15 +99,18 @@ class NamedGroups:
             groups.add(name)
         return sorted(groups)
 
+    def _may_be_scheduler(self, name: str, snapshot: PollCache) -> bool:
+        return name in snapshot.cells and (self._strict or not _has_own_record(snapshot, name))
+
     def _is_job_list_due(self, name: str) -> bool:
         return name not in self._jobs or clock.now() - self._jobs_read_at[name] >= LIST_JOBS_SECONDS
 
     def _read_jobs(self, name: str, snapshot: PollCache, live: LiveProcesses) -> None:
-        """Update `_jobs` and `_shared` for a name whose own cell has been read."""
-        has_own_record = not _has_no_record(snapshot, name) and not _is_retired(snapshot, name)
-        if has_own_record and not self._strict:
-            return
-        if listed := read_job_list(self._register, name):
+        """Update `_jobs` and `_shared` for a name whose own cell and job list have been read."""
+        has_own_record = _has_own_record(snapshot, name)
+        cell = snapshot.cells[list_key(name)]
+        listed = decode_jobs(cell.data, name) if cell else set()
+        if listed:
             self._jobs[name] = _without_retired(snapshot, listed)
         elif has_own_record:
             self._jobs[name] = []  # so that the rechecks of an ordinary group do not look for a list again
@@ -185,6 +190,11 @@ def _has_shard_owner(snapshot: PollCache, name: str) -> bool:
 def _has_no_record(snapshot: PollCache, name: str) -> bool:
     """Return whether the store has responded, and has no record of this name."""
     return name in snapshot.cells and not snapshot.cells[name]
+
+
+def _has_own_record(snapshot: PollCache, name: str) -> bool:
+    """Return whether the store has a record of this name that was not forgotten."""
+    return bool(snapshot.cells.get(name)) and not _is_retired(snapshot, name)
 
 
 def _is_group(name: str, snapshot: PollCache, live: LiveProcesses) -> bool:

@@ -1,7 +1,7 @@
 """Batched, cached reads for one poll of a store."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from election import Register, StoreUnavailable
@@ -36,15 +36,20 @@ class PollCache:
         self.responded_at = -math.inf
         """When a server last responded, on `SystemClock`."""
 
-    def fetch(self, names: Iterable[str]) -> None:
-        """Read uncached keys in batches. An error is stored, and raised when an affected key is accessed."""
+    def fetch(self, names: Iterable[str], key: Callable[[str], str] = str) -> None:
+        """Read uncached keys in batches. An error is stored, and raised when an affected key is accessed.
+
+        Args:
+            names: The leases.
+            key: Returns the cell to read on a lease's server. By default, that is the lease itself.
+        """
         servers: dict[int, _Server] = {}
         for name in dict.fromkeys(names):
-            if name not in self.cells:
+            if key(name) not in self.cells:
                 server = self._register.shard(name)
                 if id(server) not in servers:
                     servers[id(server)] = _Server(with_default_methods(server), [])
-                servers[id(server)].names.append(name)
+                servers[id(server)].names.append(key(name))
         for server_id, (server, keys) in servers.items():
             if server_id not in self._errors:
                 try:

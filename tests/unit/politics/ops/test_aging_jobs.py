@@ -3,6 +3,7 @@
 import contextlib
 import time
 import uuid
+from unittest.mock import Mock
 
 import pytest
 
@@ -126,6 +127,23 @@ def test_group_with_the_schedulers_name_is_checked_beside_its_jobs(shop, group):
     shop.process("shop/bill")
     assert [row.group for row in shop.poll()] == ["shop", "shop/bill"]
     assert shop.troubled() == ["shop/bill"]
+
+
+def test_requests_of_a_check_do_not_grow_with_the_number_of_named_groups(shop, monkeypatch):
+    names = [f"group{number}" for number in range(20)]
+    for name in names:
+        shop.write(name, {"slot": 7, "work": "done", "left_ms": HOUR * 1000})
+    read = shop.register.read
+    monkeypatch.setattr(shop.register, "read", Mock(wraps=read))
+    monkeypatch.setattr(shop.register, "read_many", Mock(wraps=lambda keys: [read(key) for key in keys]))
+
+    def count_requests(groups):
+        shop.register.read.reset_mock()
+        shop.register.read_many.reset_mock()
+        assert check_problems(GroupPoller(shop.register, "", groups, list, strict=True).poll())[0] is Status.OK
+        return shop.register.read.call_count + shop.register.read_many.call_count
+
+    assert count_requests(names) == count_requests(names[:1])
 
 
 def test_other_commands_still_take_a_shared_name_for_the_group(shop):
