@@ -4,12 +4,16 @@ Workers and `politics lock` record their runs, but a restarted memcached loses t
 instead have had a leader in that time, and not be failing.
 """
 
+import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import Problem, Reason, Severity, format_time
 from politics.worker.cron import state as ticks
+
+SHORT_PERIOD_SECONDS = 30.0
+"""A beat or APScheduler that cannot work is `failing` only after this long, so it can fail throughout such a period."""
 
 
 class Recency(NamedTuple):
@@ -19,7 +23,9 @@ class Recency(NamedTuple):
     text: str
 
 
-def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float, *, has_members: bool) -> Recency:
+def ran_since(
+    status: LeaseStatus, problems: Sequence[Problem], earliest: float, *, has_members: bool, period: float = math.inf
+) -> Recency:
     """Check that a successful run has started since the Unix time `earliest`.
 
     Args:
@@ -27,6 +33,7 @@ def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float,
         problems: the verdict on it.
         earliest: the start of the period.
         has_members: whether workers were discovered. The lease is then no lock, whatever its record looks like.
+        period: the period's length in seconds. A short one also reports a continuous job that is not `failing` yet.
     """
     # During a split brain the job keeps succeeding, so waiting would never show it.
     found = _first_of(problems, Reason.STORE, Reason.SPLIT, Reason.UNREADABLE)
@@ -39,7 +46,7 @@ def ran_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float,
             return Recency(None, "The store has no record of a run. It may have been restarted.")
         is_worker_without_runs = has_members and not status.has_runs  # its record may look like a lock's
         if status.kind is JobKind.CONTINUOUS or is_worker_without_runs:
-            return _first_of(problems, Reason.FAILING) or _led_since(status, problems, earliest)
+            return _first_of(problems, Reason.FAILING) or _led_since(status, problems, earliest, period)
     level, text = _succeeded_since(status, earliest)
     if level is Severity.CRITICAL and status.hook_error:
         text += f" A run does not count as a success after {status.hook_error}."
@@ -64,11 +71,11 @@ def _first_of(problems: Sequence[Problem], *reasons: Reason) -> Recency | None:
     return None
 
 
-def _led_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float) -> Recency:
+def _led_since(status: LeaseStatus, problems: Sequence[Problem], earliest: float, period: float) -> Recency:
     if status.written < earliest:
         return Recency(Severity.CRITICAL, "It has had no leader in that time.")
     failed = _first_of(problems, Reason.FAILED)
-    if failed and status.failures.count > 1:  # a beat that cannot send stays at two failures for its first 30 s
+    if failed and status.failures.count > 1 and period <= SHORT_PERIOD_SECONDS:
         return failed
     return Recency(Severity.OK, "It runs continuously, and has had a leader in that time.")
 

@@ -57,7 +57,7 @@ def check_recent_runs(rows: Sequence[Row], within: float) -> tuple[Status, str]:
     # The keys are in order of severity.
     messages: dict[Status, list[str]] = {Status.CRITICAL: [], Status.WARNING: [], Status.UNKNOWN: [], Status.OK: []}
     for row in rows:
-        level, text = _recent_run(row, row.now - within)
+        level, text = _recent_run(row, within)
         status = Status.UNKNOWN if level is None else Status(level)
         is_split_scheduler = row.scheduler and row.split  # reported once for all its jobs
         subject = row.scheduler if is_split_scheduler else row.group
@@ -66,11 +66,11 @@ def check_recent_runs(rows: Sequence[Row], within: float) -> tuple[Status, str]:
     return worst, " ".join(dict.fromkeys(messages[worst]))
 
 
-def _recent_run(row: Row, earliest: float) -> Recency:
+def _recent_run(row: Row, within: float) -> Recency:
     if row.shards:
         return shards_are_running(row.problems)
     lease = replace(row.lease, succeeded=row.last_success)
-    return ran_since(lease, row.problems, earliest, has_members=bool(row.members))
+    return ran_since(lease, row.problems, row.now - within, has_members=bool(row.members), period=within)
 
 
 def _join_sentences(*sentences: str) -> str:

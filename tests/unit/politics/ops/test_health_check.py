@@ -68,9 +68,11 @@ def test_ran_within_rejects_a_continuous_job_that_keeps_failing(failures: int, s
         assert check_recent_runs([sample(NOON)], 3600.0)[0] is status
 
 
-@pytest.mark.parametrize(("failures", "status"), [(1, Status.OK), (2, Status.WARNING)])
-def test_ran_within_warns_of_a_continuous_job_from_its_second_failure(failures: int, status: Status) -> None:
-    assert check_recent_runs([row(**CONTINUOUS, failures=failures)(NOON)], 3600.0)[0] is status
+@pytest.mark.parametrize(
+    ("failures", "period", "status"), [(1, 10.0, Status.OK), (2, 10.0, Status.WARNING), (2, 3600.0, Status.OK)]
+)
+def test_only_a_short_period_warns_of_a_second_failure(failures: int, period: float, status: Status) -> None:
+    assert check_recent_runs([row(**CONTINUOUS, failures=failures)(NOON)], period)[0] is status
 
 
 @pytest.mark.parametrize(
