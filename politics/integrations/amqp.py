@@ -17,8 +17,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Unpack
 
-from politics.runtime.loggers import guarded_logger
-
 try:
     from kombu import Connection, Message, Producer, Queue
 except ModuleNotFoundError as exc:
@@ -53,6 +51,7 @@ from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.error_text import mask_passwords, safe_repr
 from politics.runtime.ignored_settings import warn_of_class_settings
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.validation import check_plain_callables
 from politics.settings import find_store
 from politics.worker.streak import FailureStreak

@@ -20,8 +20,6 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Unpack
 
-from politics.runtime.loggers import guarded_logger
-
 try:
     from apscheduler.events import (
         EVENT_ALL_JOBS_REMOVED,
@@ -53,6 +51,7 @@ from politics.integrations.health import SERVER_RESTART_SECONDS, IntegrationHeal
 from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.error_text import summarize
+from politics.runtime.loggers import guarded_logger
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
 

@@ -24,8 +24,6 @@ from datetime import UTC, datetime, timedelta
 from types import FrameType
 from typing import Any
 
-from politics.runtime.loggers import guarded_logger
-
 try:
     from celery.beat import PersistentScheduler, Scheduler, SchedulingError
     from celery.exceptions import OperationalError
@@ -68,6 +66,7 @@ from politics.integrations.beat_rows import (
 )
 from politics.integrations.health import SERVER_RESTART_SECONDS, IntegrationHealth
 from politics.runtime.error_text import mask_passwords, summarize
+from politics.runtime.loggers import guarded_logger
 from politics.runtime.time_limits import describe_stack
 from politics.settings import find_store
 from politics.worker.agenda import tick_ms
