@@ -423,17 +423,19 @@ class LeaseRenewer:
     def _run(self) -> None:
         try:
             self._renew_until_idle()
-        except BaseException as error:
+        except BaseException:  # let the next term start a new thread
             with self._lock:
                 self._thread = None
-            if isinstance(error, SystemExit):  # as from a log handler; `threading` reports only the other errors
-                log.exception("sys.exit has ended lease renewal until this process next wins a lease")
             raise
 
     def _renew_until_idle(self) -> None:
         while True:
             self._wake.clear()
-            next_due = self._renew_due_and_report_stall()
+            try:
+                next_due = self._renew_due_and_report_stall()
+            except SystemExit:  # as from a log handler; `threading` reports only the other errors
+                log.exception("sys.exit has ended lease renewal until this process next wins a lease")
+                raise
             if next_due is None:
                 with self._lock:
                     if not self._renewals:  # otherwise a term was just added, and its `start` relies on this thread
