@@ -8,6 +8,7 @@ MOVED_MODULES = {
     "politics.command.running": "politics.ops.command.process_group",
     "politics.command.watchdog": "politics.runtime.watchdog",
     "politics.ops.command.watchdog": "politics.runtime.watchdog",
+    "politics.runtime.log_handlers": "election.runtime.loggers",
     "politics.dashboard": "politics.ops.dashboard",
     "politics.dashboard.actions": "politics.ops.dashboard.actions",
     "politics.dashboard.app": "politics.ops.dashboard.app",
