@@ -418,7 +418,7 @@ def _timeliness(status: LeaseStatus, now: float) -> Problem | None:
 
 
 def _overrun(status: LeaseStatus, due: float, now: float) -> Problem | None:
-    """Return the problem with a run that goes on after the next one was `due`.
+    """Return the problem with a run that continues after the next one was `due`.
 
     After an outage, a run can start when the next one is long overdue. Only the time since its start counts then.
     """

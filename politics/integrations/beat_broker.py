@@ -66,7 +66,7 @@ class Broker:
     def disconnect(self) -> None:
         """Drop the connection and the cached producer after an error.
 
-        The producer would keep its closed channel for good, and the server may have become a read-only replica.
+        The producer would keep its closed channel forever, and the server may have become a read-only replica.
         """
         self._scheduler.connection.collect()
         vars(self._scheduler).pop("producer", None)

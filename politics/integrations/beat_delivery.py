@@ -17,7 +17,7 @@ Guard = Callable[["Delivery"], contextlib.AbstractContextManager[None]]
 
 
 class _Abort(BaseException):
-    """Ends `apply_entry`, which would catch an `Exception`, log it with a stack and go on to its next message."""
+    """Ends `apply_entry`, which would catch an `Exception`, log it with a stack and send its next message."""
 
 
 class Delivery:

@@ -45,7 +45,7 @@ class IntegrationHealth:
         if not (self._has_given_up and self._failure_count()):
             self._giving_up_since = self._clock.now()
         self._fail(error, since=self._giving_up_since)
-        self._streak.start()  # a failure never expires by itself; this starts the minute after which it does
+        self._streak.start()  # a failure otherwise never expires; this starts the minute after which it does
         self._blocked_since = math.inf
         self._has_given_up = True
 

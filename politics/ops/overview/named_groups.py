@@ -84,7 +84,7 @@ class NamedGroups:
             elif is_under_prefix and not row.scheduler:
                 required = True
             elif scheduler in self._shared and not row.processes:
-                is_left_over = row.unused or row.is_unknown  # `--ran-within` would report such a job for ever
+                is_left_over = row.unused or row.is_unknown  # `--ran-within` would report such a job forever
                 if not is_left_over:
                     selected.append(replace(row, has_namesake=True))
                 continue
