@@ -144,14 +144,19 @@ def test_resign_request_for_a_dead_leader_does_not_affect_its_successor(store: s
         assert not term.lost.is_set()
 
 
-def test_scheduler_catches_up_from_the_last_tick(store: str) -> None:
-    started_at, last, runs = datetime.now(UTC), record_of(store, "shop/bill").note["tick"], queue.SimpleQueue[Term]()
+@pytest.mark.parametrize(("catch_up", "seconds_later"), [("all", 1), ("latest", 3)])
+def test_scheduler_catches_up_from_the_last_tick(
+    store: str, catch_up: Any, seconds_later: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Three ticks were missed. The wall clock stands still, so that no other becomes due while the scheduler starts."""
+    last_ms = record_of(store, "shop/bill").note["tick"]
+    monkeypatch.setattr("politics.worker.agenda.wall_ms", lambda: last_ms + 3_500)
+    runs = queue.SimpleQueue[Term]()
     shop = Scheduler("shop", lease_ttl=TTL, store=store)
-    shop.every(60, name="bill")(runs.put)
+    shop.every(1, name="bill", catch_up=catch_up)(runs.put)
     with shop:
         term = runs.get(timeout=DEADLINE)
-    assert term.tick is not None
-    assert last / 1000 < term.tick.timestamp() < started_at.timestamp()
+    assert term.tick == datetime.fromtimestamp(last_ms / 1000 + seconds_later, UTC)
 
 
 def test_feed_resumes_at_the_first_unfinished_line(store: str, samples: Path) -> None:
