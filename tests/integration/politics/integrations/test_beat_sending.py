@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -286,11 +287,23 @@ def test_error_of_apply_entry_skips_the_tick(
     assert "ConnectionRefusedError" in caplog.text
 
 
+@pytest.fixture
+def database() -> Iterator[ModuleType]:
+    """`django.db`, for one test. If it stayed imported, a later async job would start asgiref's permanent thread."""
+    yield pytest.importorskip("django.db")
+    del sys.modules["django.db"]
+
+
 @pytest.mark.parametrize(("has_sent", "failures", "lost"), [(False, 1, 0), (False, 2, 1), (True, 1, 0)])
 def test_django_error_is_retried_once_unless_a_message_was_sent(
-    make_beat: MakeBeat, broker: RedisServer, monkeypatch: pytest.MonkeyPatch, has_sent: bool, failures: int, lost: int
+    make_beat: MakeBeat,
+    broker: RedisServer,
+    database: ModuleType,
+    monkeypatch: pytest.MonkeyPatch,
+    has_sent: bool,
+    failures: int,
+    lost: int,
 ) -> None:
-    database = pytest.importorskip("django.db")
     ticks: list[str] = []
     closed: list[None] = []
     monkeypatch.setattr(database.connections, "close_all", lambda: closed.append(None))  # Django has no settings here
