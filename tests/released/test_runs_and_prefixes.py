@@ -10,6 +10,7 @@ import pytest
 
 from discovery import Registry
 from discovery.errors import ServiceOnLoan
+from election.stores.memory import MemoryRegister
 from politics import Retry, TokenWorker
 from tests.released import RELEASED
 from tests.support.samples import TTL, check_history, check_leases
@@ -42,7 +43,8 @@ def test_prefixed_keys(store):
 def test_device_in_the_loan_journal_stays_on_loan(samples, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(samples))
     monkeypatch.setattr("discovery.registry.lending.journal._network_namespace", lambda: 0)
-    with Registry("lab") as registry:
+    # The samples fix the service's name. Over mDNS, the tests of two releases would compete for it.
+    with Registry("lab", store=MemoryRegister()) as registry:
         url = registry.register("Phone", url="adb://one")
         with pytest.raises(ServiceOnLoan), registry.borrow(url):
             pass
