@@ -724,11 +724,33 @@ def test_watchdog_continues_a_command_stopped_before_exec() -> None:
         assert parent.result() == (0, "continued")
 
 
-def test_ctrl_z_during_start_up_is_not_lost(locks: Locks, terminal: Terminal) -> None:
-    terminal.type(" ".join(locks.command("sh", "-c", "'read _; echo hello'", options=("--ttl", "30"))) + "; echo =$?\n")
-    (job,) = until(lambda: children(terminal.pid), "politics lock")
-    until(lambda: children(job), "its watchdog")
-    terminal.type("\x1a")
+CTRL_Z_DURING_START_UP = """
+import os, signal, sys
+from politics.cli import main
+from politics.ops.command import process_group
+
+moment = sys.argv.pop(1)
+name = "DeadlineGuard" if moment == "watchdog_started" else "_start"
+start = getattr(process_group, name)
+
+def start_then_press_ctrl_z(*arguments):
+    started = start(*arguments)
+    if moment == "command_reads":  # which stops it, because it does not have the terminal yet
+        os.waitid(os.P_PID, started, os.WSTOPPED | os.WNOWAIT)
+    os.killpg(os.tcgetpgrp(0), signal.SIGTSTP)
+    return started
+
+setattr(process_group, name, start_then_press_ctrl_z)
+main()
+"""
+
+
+@pytest.mark.parametrize("moment", ["watchdog_started", "command_started", "command_reads"])
+def test_ctrl_z_during_start_up_is_not_lost(locks: Locks, terminal: Terminal, moment: str) -> None:
+    """A typed Ctrl-Z would come at a random moment, possibly the one at which `RunningCommand` loses it."""
+    (locks.directory / "start.py").write_text(CTRL_Z_DURING_START_UP)
+    _, *arguments = locks.command("sh", "-c", "'read _; echo hello'", options=("--ttl", "30"))
+    terminal.type(" ".join([sys.executable, "start.py", moment, *arguments]) + "; echo =$?\n")
     terminal.see(r"\[1\]\+\s+Stopped")
     terminal.type("fg\n")
     terminal.see("echo hello'")  # bash prints the resumed command
