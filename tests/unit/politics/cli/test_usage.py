@@ -159,7 +159,8 @@ def test_service_url_is_not_mistaken_for_the_command() -> None:
 @pytest.mark.parametrize("words", [["--", "backup"], ["backup"], ["backup", "--"]])
 def test_name_is_accepted_on_either_side_of_the_dashes(tmp_path: Path, words: list[str]) -> None:
     (tmp_path / "script").write_text('test "$POLITICS_LOCK" = backup')
-    assert politics("lock", "--store", "memory://", *words, "sh", tmp_path / "script").status == 0
+    outcome = politics("lock", "--store", "memory://", *words, "sh", tmp_path / "script")
+    assert outcome.status == 0, outcome.err
 
 
 def test_dashes_hint_appears_only_when_they_are_missing() -> None:
