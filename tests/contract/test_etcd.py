@@ -286,6 +286,7 @@ def test_disabled_gateway_is_a_permanent_error_that_names_the_setting() -> None:
 
 
 @pytest.mark.parametrize("login", ["", "app:secret@"])
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_any_error_from_a_proxy_is_an_outage(login: str) -> None:
     with failing_gateway() as gateway:
         assert_every_response_is_an_outage(gateway, f"etcd://{login}127.0.0.1:{gateway.server_port}?timeout=10")

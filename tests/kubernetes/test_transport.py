@@ -183,6 +183,7 @@ def test_closing_a_watch_closes_its_connection(tmp_path, patch, scheme):
             assert "Traceback" not in process.result()[1]
 
 
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_any_error_from_a_gateway_is_an_outage(tmp_path, monkeypatch):
     monkeypatch.setattr(session, "DENIAL_GRACE_SECONDS", 0)
     monkeypatch.setattr(session, "THROTTLE_SECONDS", 0)

@@ -101,6 +101,7 @@ def test_actions_are_disabled_without_a_configured_token() -> None:
 
 
 @pytest.mark.parametrize("body", ["", "pork", "[]", "{}", "[" * 100_000, '{"what": "eat", "name": "pork"}'])
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_malformed_action_is_rejected(port: int, body: str) -> None:
     status, _, body_text = ask(port, "/act", "POST", body, authorization=f"Bearer {TOKEN}")
     assert status in (400, 409)

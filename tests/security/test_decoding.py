@@ -157,6 +157,7 @@ HOSTILE = [
 ]
 
 
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_decoding_does_not_compile_patterns(capfd: pytest.CaptureFixture[str]) -> None:
     body = ",".join(json.dumps({"p": [HOSTILE[n % len(HOSTILE)], int(re.I | re.DEBUG)]}) for n in range(1000))
     with cpu(2.0):

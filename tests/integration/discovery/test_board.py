@@ -222,6 +222,7 @@ MALFORMED = [
 
 
 @pytest.mark.parametrize("data", MALFORMED)
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_malformed_roster_and_sheets_are_ignored(join: Join, data: bytes) -> None:
     store = MemoryRegister()
     store.swap(ROSTER, data, None)

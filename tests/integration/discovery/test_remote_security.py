@@ -327,6 +327,7 @@ BAD_CALLS = [
 ]
 
 
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_malformed_call_gets_an_error_and_keeps_the_connection(server: Server) -> None:
     object_id = Address.parse(server.serve(Hello())).object_id.encode()
     codec = Codec(lambda value: None, str)

@@ -427,6 +427,7 @@ MALICIOUS_INPUTS = [
 
 
 @pytest.mark.parametrize("data", MALICIOUS_INPUTS, ids=lambda data: repr(data[:16]))
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_malicious_input_raises_bad_message(data: bytes) -> None:
     with pytest.raises(BadMessage):
         Codec(no_reference, int).loads(data)

@@ -45,6 +45,7 @@ def test_stale_variable_is_ignored(monkeypatch: pytest.MonkeyPatch, found: Recor
     ],
     ids=range(12),
 )
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_malformed_variable_or_dead_pid_is_ignored(monkeypatch: pytest.MonkeyPatch, value: str) -> None:
     monkeypatch.setenv(VARIABLE, value)
     check_parent_deadlock("x", {"x": record()})

@@ -52,6 +52,7 @@ def test_retried_write_adds_nothing_and_skips_share_an_entry():
     [b"7", b"[[1]]", b'[[1e99,0,"",0,"done",1,null,1,true,1,1]]', b"[" * 9999],
     ids=["number", "short", "time", "deep"],
 )
+@pytest.mark.usefixtures("no_garbage_collection")
 def test_malformed_history_reads_as_empty(text):
     assert decode_runs(text) == decode_runs(zlib.compress(text)) == []
 
