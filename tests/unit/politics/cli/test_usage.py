@@ -159,7 +159,7 @@ def test_service_url_is_not_mistaken_for_the_command() -> None:
 @pytest.mark.parametrize("words", [["--", "backup"], ["backup"], ["backup", "--"]])
 def test_name_is_accepted_on_either_side_of_the_dashes(tmp_path: Path, words: list[str]) -> None:
     (tmp_path / "script").write_text('test "$POLITICS_LOCK" = backup')
-    outcome = politics("lock", "--store", "memory://", *words, "sh", tmp_path / "script")
+    outcome = politics("lock", "--store", f"memory://{tmp_path.name}", *words, "sh", tmp_path / "script")
     assert outcome.status == 0, outcome.err
 
 
