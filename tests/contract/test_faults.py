@@ -224,7 +224,7 @@ def sending_ctrl_c(pause: Callable[[], float], stores: Stores) -> Iterator[Calla
 def is_half_built_by_a_library(error: BaseException | None) -> bool:
     """Return whether a client library's finalizer missed an attribute, because Ctrl-C interrupted the constructor."""
     package = type(error.obj).__module__.partition(".")[0] if isinstance(error, AttributeError) else None
-    return package in ("http", "urllib3", "pymysql")
+    return package in ("socket", "http", "urllib3", "pymysql")
 
 
 def is_half_started(error: BaseException | None) -> bool:
