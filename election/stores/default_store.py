@@ -30,8 +30,8 @@ def default_store() -> str:
         return f"sqlite:///{platformdirs.user_state_path('politics') / 'politics.db'}"
     except RuntimeError as exc:  # no $HOME and no passwd entry
         raise BadStoreURL(
-            "No store is configured, and there is no home directory for the default file. Set servers=, store= or "
-            "$POLITICS_STORE (--servers or --store on the command line)"
+            "No store is configured, and there is no home directory for the default file. Set store= or "
+            "$POLITICS_STORE (--store on the command line)"
         ) from exc
 
 

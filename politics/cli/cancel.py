@@ -49,7 +49,7 @@ def cancel(
       1    nothing is running, or GROUP cannot be canceled
       75   the job is still running after --wait, or may be (the request stays)
 
-    Example: politics cancel shop/bill --servers localhost:11211
+    Example: politics cancel shop/bill --store redis://localhost
     """
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
         run = CanceledRun(register, group, send_cancel(register, check_name(group)))

@@ -60,7 +60,7 @@ def dashboard(
 
     It listens on localhost by default. With --host, anyone who can reach that address can read it.
 
-    Example: politics dashboard --servers localhost:11211
+    Example: politics dashboard --store redis://localhost
     """
     try:
         from politics.ops.dashboard import sources

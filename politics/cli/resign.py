@@ -42,7 +42,7 @@ def resign(
 
     The lease is never taken by force. If the leader ignores the request, the command exits with 1.
 
-    Example: politics resign mailer --servers localhost:11211
+    Example: politics resign mailer --store redis://localhost
     """
     group = shorten_name(group)
     now = SystemClock().now

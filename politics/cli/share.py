@@ -52,7 +52,7 @@ def share(
       143  SIGTERM interrupted client()
       n    client() called sys.exit(n)
 
-    Example: politics share tasks.py --servers localhost:11211
+    Example: politics share tasks.py --store redis://localhost
     """
     with application_logging(log_level, as_json=False), reporting_user_errors(file):
         module = import_application(file)

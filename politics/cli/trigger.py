@@ -50,7 +50,7 @@ def trigger(
       75   the job did not finish within --wait (not canceled)
       130  interrupted by Ctrl-C (not canceled)
 
-    Example: politics trigger billing --servers localhost:11211
+    Example: politics trigger billing --store redis://localhost
     """
     instant = None if tick is None else parse_instant(tick, "--tick")
     if instant is not None and instant > wall_ms():
