@@ -187,7 +187,8 @@ class ServiceConsumer:
             interface: as for `lookup`.
             ttl: seconds that the loan lasts without a renewal, 0.1 to 3600.
             timeout: seconds to wait for a free device. An unknown service is given at least one second to appear. None
-                waits forever, but only one second for an unknown service.
+                waits forever, but only one second for an unknown service. A positive timeout also limits the wait for
+                each answer of an owner, but not to less than two seconds.
             holder: the name that `politics services` shows. Defaults to the host name and process ID.
 
         Raises:

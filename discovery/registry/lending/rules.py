@@ -12,6 +12,8 @@ DISCOVERY_SECONDS = 1.0
 """How long a new registry takes to discover all devices, and the least time that a borrower gives one to appear."""
 GATHER_SECONDS = 0.3
 """How long a new device waits for existing waiters to discover it, so that the oldest gets it, not the fastest."""
+MIN_ANSWER_SECONDS = 2.0
+"""The least time that a borrower gives an owner for each answer, however short its timeout is."""
 
 
 class Waiting(Protocol):
@@ -74,6 +76,16 @@ def held_until(record: LoanRecord, boot_id: str, now: float) -> float:
     if boot_id and record.boot_id == boot_id:
         return min(record.expires, now + record.ttl)
     return now + record.ttl
+
+
+def answer_timeout(timeout: float, longest: float) -> float:
+    """Return how long a borrower with this `timeout` waits for one answer of an owner, which is at most `longest`.
+
+    A timeout of 0 only means that the borrower does not queue, so it sets no limit.
+    """
+    if timeout <= 0:
+        return longest
+    return min(longest, max(timeout, MIN_ANSWER_SECONDS))
 
 
 def give_up_at(started_at: float, timeout: float, listening_since: float, *, owner_responded: bool) -> float:
