@@ -6,7 +6,8 @@ from typing import Any
 
 from discovery.errors import RequestCanceled, RequestExpired
 from discovery.remote.deferred import Pending, Stream
-from discovery.tuples.entry import Entry
+from discovery.remote.proxy import Proxy
+from discovery.tuples.entry import Entry, RemoteRenewer
 from discovery.tuples.requests import BatchRequest, EventStream, Holding, Request, TupleEventKind
 from discovery.tuples.space import TupleSpace
 from discovery.tuples.template import Fields, Stored
@@ -42,7 +43,7 @@ class RingEndpoint:
 
     def write(self, fields: Fields, expires: Any) -> int:
         """Write a tuple. Return its number for `entry`."""
-        entry = self._space.write(fields, expires)
+        entry = self._space.write(fields, _local_expiry(expires))
         self._remember(entry)
         return self._offset + entry.number
 
@@ -88,7 +89,7 @@ class RingEndpoint:
         if what == "alive":
             return entry.alive
         if what == "renew":
-            return entry.renew(expires)
+            return entry.renew(_local_expiry(expires))
         return entry.cancel()
 
     def _remember(self, *entries: Entry) -> None:
@@ -100,7 +101,8 @@ class RingEndpoint:
             if self._writes_until_prune <= 0:
                 self._writes_until_prune = _PRUNE_INTERVAL_WRITES
                 if len(self._entries) > 2 * len(self._space) + _TOLERATED_DEAD_ENTRIES:
-                    self._entries = {number: old for number, old in self._entries.items() if old.alive}
+                    # Not `alive`: a tuple that is held beyond its expiry can still be renewed when it is put back.
+                    self._entries = {number: old for number, old in self._entries.items() if old.listed}
 
 
 class _PendingRequest(Pending):
@@ -166,6 +168,13 @@ class _EventBatches(Stream):
 
     def cancel(self) -> None:
         self._stream.cancel()
+
+
+def _local_expiry(expires: Any) -> Any:
+    """Convert a client's `expires` argument for the space."""
+    if isinstance(expires, Proxy):
+        return RemoteRenewer(expires)
+    return expires
 
 
 def plain(stored: Stored) -> Stored:

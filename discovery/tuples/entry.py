@@ -6,6 +6,7 @@ through a protocol, to avoid an import cycle.
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import sys
 from collections.abc import Callable
@@ -25,6 +26,7 @@ class Renewer(Protocol):
     Return seconds to extend the tuple's life, None to keep it forever, or False to expire it. An exception also expires
     it. If `renew` accepts an argument, it receives the tuple. The first call runs on the writer's thread, and later
     calls on a background thread shortly before each expiry. While a renewal is overdue, the tuple is hidden.
+    The renewer is not called while a take holds the tuple.
     """
 
     @property
@@ -49,6 +51,27 @@ class SimpleRenewer:
 
     def __repr__(self) -> str:
         return f"SimpleRenewer({self.seconds:g})"
+
+
+class RemoteRenewer:
+    """A ring's proxy for a renewer in another process, which stops serving it once it has been idle for long."""
+
+    def __init__(self, proxy: Any) -> None:
+        self._proxy = proxy
+
+    def renew(self, stored: Stored) -> Any:
+        """Return the remote renewer's response."""
+        return self._proxy.renew(stored)
+
+    def keep_lent(self, seconds: float) -> None:
+        """Have the writer serve the renewer for `seconds` more, without asking the renewer itself."""
+        # An older writer lacks this method, but the attempt still resets its idle timer. If the writer is unreachable,
+        # the next renewal reports that.
+        with contextlib.suppress(Exception):
+            self._proxy.keep_renewer_lent(seconds)
+
+    def __repr__(self) -> str:
+        return repr(self._proxy)
 
 
 class EntryOwner(Protocol):

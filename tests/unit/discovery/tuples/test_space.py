@@ -19,6 +19,7 @@ from discovery import TupleSpace
 from discovery.errors import BadTemplate, BadTime, BadTuple, RequestCanceled, RequestExpired
 from discovery.tuples import Request, SimpleRenewer, TupleEvent
 from tests.support.clock import ManualClock
+from tests.support.forks import in_fork
 from tests.support.waiting import until
 
 TIMEOUT_SECONDS = 10.0  # real-time limit for waiting on another thread
@@ -753,3 +754,36 @@ def test_ctrl_c_never_leaves_the_lock_held(clock: ManualClock) -> None:
         assert not space._lock.locked()
         space.close()
     assert interrupted > 10
+
+
+# forks
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+def test_timeout_fires_in_a_forked_child(clock: ManualClock, is_inherited: bool) -> None:
+    def times_out() -> bool:
+        request = inherited if is_inherited else space.taking(("job",), timeout=0.01)
+        clock.advance(1)
+        return request.wait() and isinstance(request.error, RequestExpired)
+
+    with TupleSpace(clock) as space:
+        inherited = space.taking(("job",), timeout=0.01)
+        with space._lock:  # as the background thread may hold it
+            assert in_fork(times_out)
+
+
+def test_forked_child_leaves_inherited_renewers_to_sweep(clock: ManualClock) -> None:
+    def child() -> bool:
+        replaced.renew(SimpleRenewer(0.02))
+        space.write(("own",), SimpleRenewer(0.02))
+        clock.advance(1)
+        until(lambda: space.read_all((None,)) == [("replaced",), ("own",)])
+        assert parents.answers == [None]
+        space.sweep()
+        return not gone(space, ("inherited",))
+
+    with TupleSpace(clock) as space:
+        parents = ScriptedRenewer(0.01, None)
+        space.write(("inherited",), parents)
+        replaced = space.write(("replaced",), SimpleRenewer(0.01))
+        assert in_fork(child)
