@@ -1,6 +1,7 @@
 """The cost of a lease, compared with a raw round trip to the same memcached and with other lock libraries."""
 
 import contextlib
+import logging
 import secrets
 import shutil
 import signal
@@ -228,6 +229,17 @@ def tooz_heartbeat_cpu(port: int) -> float:
     return statistics.median(samples)
 
 
+@contextlib.contextmanager
+def without_warnings() -> Iterator[None]:
+    """Keep the warnings about an intended fault out of the results."""
+    logging.disable(logging.WARNING)
+    try:
+        yield
+    finally:
+        logging.disable(logging.NOTSET)
+
+
+@without_warnings()
 def refused_row() -> Row:
     """Measure the CPU use of 200 standby threads while the store refuses connections."""
     register, stop = f"memcached://127.0.0.1:{free_port()}", threading.Event()
@@ -253,9 +265,10 @@ def refused_row() -> Row:
 
 
 WORKER = """
-import sys
+import logging, sys
 from politics import TokenWorker
 from election.clock import SystemClock
+logging.disable(logging.WARNING)  # the takeovers are intended
 class Worker(TokenWorker):
     group, iteration_length = sys.argv[3], 3600
     def perform(self, term):

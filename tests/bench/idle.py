@@ -65,7 +65,7 @@ for _request in sys.stdin:
 class Usage(NamedTuple):
     """Totals since the start. A request for several keys counts once for each."""
 
-    requests: float
+    keys: float
     traffic_bytes: float
     cpu_ms: float
 
@@ -87,8 +87,8 @@ class Deployment:
             process.stdin.flush()
             cpu_seconds += float(process.stdout.readline())
         stats = self._server.stats()
-        requests = int(stats["cmd_get"]) + int(stats["cmd_set"])
-        return Usage(requests, int(stats["bytes_read"]) + int(stats["bytes_written"]), cpu_seconds * 1000)
+        keys = int(stats["cmd_get"]) + int(stats["cmd_set"])
+        return Usage(keys, int(stats["bytes_read"]) + int(stats["bytes_written"]), cpu_seconds * 1000)
 
 
 def compare(kind: str, baseline: Path, folder: str) -> Iterator[Row]:
@@ -100,7 +100,7 @@ def compare(kind: str, baseline: Path, folder: str) -> Iterator[Row]:
         before = [deployment.usage() for deployment in both]
         time.sleep(IDLE_SECONDS)
         after = [deployment.usage() for deployment in both]
-    for field, what in enumerate(("store requests", "store bytes", "CPU milliseconds")):
+    for field, what in enumerate(("keys read or written", "store bytes", "CPU milliseconds")):
         old, new = ((end[field] - start[field]) / IDLE_SECONDS for start, end in zip(before, after, strict=True))
         figure = f"{new:.1f} a second, {old:.1f} with 0.4.0"
         yield f"idle {kind}: {what}", figure, f"{new / old if old else 1:.2f}", "<= 1.1"

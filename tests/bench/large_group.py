@@ -1,4 +1,4 @@
-"""A group of 300 contending workers on memcached, against one of 10: its handover, its failover and its requests.
+"""A group of 300 contending workers on memcached, against one of 10: its handover, its failover and its round trips.
 
 The leader has a process of its own. The standbys share a few, but each has its own connection, polls the lease and
 announces itself. So this leaves out the network's latency and loss, and the mDNS traffic of 300 hosts. It adds the time
@@ -6,6 +6,7 @@ that a standby waits for its process's GIL.
 """
 
 import contextlib
+import re
 import secrets
 import select
 import signal
@@ -13,6 +14,7 @@ import statistics
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -53,7 +55,7 @@ process_all([Worker(store=store, group=group, lease_ttl=float(ttl)) for _ in ran
 
 class Sample(NamedTuple):
     takeover_seconds: float
-    requests_per_second: float
+    round_trips_per_second: float
 
 
 def start_workers(stack: contextlib.ExitStack, url: str, group: str, count: int) -> subprocess.Popen[bytes]:
@@ -63,13 +65,22 @@ def start_workers(stack: contextlib.ExitStack, url: str, group: str, count: int)
     return process
 
 
-def requests(server: Memcached) -> int:
-    stats = server.stats()
-    return int(stats["cmd_get"]) + int(stats["cmd_set"])
+def round_trips(server: Memcached) -> Counter[str]:
+    """Return the round trips so far on each open connection, by the client's address.
+
+    memcached counts keys, and a request has several. So ask the kernel: on loopback, a request is one TCP segment.
+    """
+    command = ["ss", "--tcp", "--info", "--numeric", "--oneline", "--no-header", f"sport = :{server.port}"]
+    counts = Counter[str]()
+    for line in subprocess.check_output(command, text=True).splitlines():
+        _state, _received, _sent, _server, client, *_ = line.split()
+        if segments := re.search(r"data_segs_in:(\d+)", line):
+            counts[client] = int(segments[1])
+    return counts
 
 
 def measure(server: Memcached, size: int, strike: signal.Signals) -> Sample:
-    """Start a new group, count its requests while it is idle, and then send `strike` to its leader."""
+    """Start a new group, count its round trips while it is idle, and then send `strike` to its leader."""
     group = f"bench-{secrets.token_hex(4)}"
     with contextlib.ExitStack() as stack:
         leader = start_workers(stack, server.url, group, 1)
@@ -79,16 +90,18 @@ def measure(server: Memcached, size: int, strike: signal.Signals) -> Sample:
         until(lambda: int(server.stats()["curr_connections"]) > size, "the standbys to connect")
         time.sleep(SETTLE_SECONDS)
 
-        before = requests(server)
+        before = round_trips(server)
+        counted_from = time.monotonic()
         time.sleep(COUNT_SECONDS)
-        requests_per_second = (requests(server) - before) / COUNT_SECONDS
+        added = round_trips(server) - before
+        round_trips_per_second = added.total() / (time.monotonic() - counted_from)
 
         struck_at = time.monotonic()
         leader.send_signal(strike)
         (successor, *_), _, _ = select.select(outputs, [], [], 60 * TTL_SECONDS)
         started_at = float(successor.readline())
     assert started_at > struck_at, "the leader was replaced while it was healthy"
-    return Sample(started_at - struck_at, requests_per_second)
+    return Sample(started_at - struck_at, round_trips_per_second)
 
 
 def rows() -> Iterator[Row]:
@@ -99,12 +112,12 @@ def rows() -> Iterator[Row]:
             for size in (SMALL, LARGE) * SAMPLES:
                 sample = measure(server, size, strike)
                 times[size].append(sample.takeover_seconds)
-                rates[size].append(sample.requests_per_second)
+                rates[size].append(sample.round_trips_per_second)
             small = statistics.median(times[SMALL])
             large = statistics.median(times[LARGE])
             figure = f"{large:.3f} s, at worst {max(times[LARGE]):.3f} s ({small:.3f} s)"
             yield f"{event} among {LARGE} workers / among {SMALL}", figure, f"{large / small:.2f}", ""
     small = statistics.median(rates[SMALL])
     large = statistics.median(rates[LARGE])
-    what = f"store requests of each idle worker among {LARGE} / among {SMALL}"
+    what = f"round trips of each idle worker among {LARGE} / among {SMALL}"
     yield what, f"{large:.0f} a second in all ({small:.0f})", f"{(large / LARGE) / (small / SMALL):.2f}", "<= 1.1"
