@@ -133,6 +133,8 @@ class LifeCycle:
 
         It is not the opposite of `foreground`: `lead`, `Shared` and `feed` pass the failure to their caller.
         """
+        self.was_stopped: Callable[[], bool] = lambda: False
+        """Returns whether its worker was stopped during the start. Set it before `begin`."""
         self._refusing_servers = 0
         """How many of the store's servers refuse it now. `_on_refusal` counts them."""
         self.was_refused = False
@@ -314,6 +316,8 @@ class LifeCycle:
     # Called on the life cycle's thread.
 
     def _thread_main(self) -> None:
+        if self.was_stopped():  # a later `stop` finds this thread alive
+            self.ask_to_stop("asked to stop")
         _guard(self, self._main)
         self._wait_for_work()
         self.failure = self.failure or self._supervisor.failure

@@ -229,6 +229,7 @@ class Rehearsal:
         work: Any,
         finished: Callable[[], None] | None,
         foreground: bool = False,
+        was_stopped: Callable[[], bool] | None = None,
     ) -> Any:
         """Start a worker's life cycle under the control of this test.
 
@@ -247,6 +248,6 @@ class Rehearsal:
         self.clock.starting = worker
         worker.announce = False
         try:
-            return start(worker, work, finished)
+            return start(worker, work, finished, was_stopped=was_stopped)
         finally:
             self.clock.starting = None
