@@ -79,7 +79,10 @@ def with_options_signature(constructor: F) -> F:
     """Expose a constructor's `**options` as keyword parameters to `help`, and to code that uses `inspect.signature`."""
     self_parameter, options = inspect.signature(constructor).parameters.values()
     (known,) = get_args(options.annotation)  # the `TypedDict` in `Unpack[...]`
-    named = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in known.__annotations__]
+    named = [
+        inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
+        for name, annotation in known.__annotations__.items()
+    ]
     vars(constructor)["__signature__"] = inspect.Signature([self_parameter, *named])
     return constructor
 

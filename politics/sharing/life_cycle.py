@@ -29,7 +29,7 @@ from politics.sharing.coordinator import Coordinator, Endpoint
 from politics.sharing.item_term import ItemTerm, session_timeout_seconds
 from politics.worker.agenda import Agenda, Assignment, format_instant
 from politics.worker.attempts import MAX_CRASHES
-from politics.worker.campaign import TokenLifeCycle, Worker, log
+from politics.worker.campaign import Dependencies, TokenLifeCycle, Worker, log
 from politics.worker.cron.schedule import Zone, find_zone, to_datetime, zone_name
 from politics.worker.executor import Work, WorkExecutor, is_done
 from politics.worker.iteration import RunResult, write_metadata
@@ -68,10 +68,9 @@ class SharedLifeCycle(TokenLifeCycle):
         worker: the owner of this life cycle.
         work: called with the term of each bucket.
         agenda: decides which iteration or tick is due.
+        dependencies: as for `TokenLifeCycle`, but `time_limit` applies to each bucket. A round has none.
         remembers: `Register.remembers` of the lease's store.
         store: the store's URL.
-        limit: the time limit of each bucket in seconds, or None. A round has none.
-        dependencies: as for `TokenLifeCycle`.
     """
 
     delegates_work = True
@@ -84,18 +83,17 @@ class SharedLifeCycle(TokenLifeCycle):
         worker: BucketWorker,
         work: Work,
         agenda: Agenda,
+        dependencies: Dependencies,
         *,
         remembers: Callable[[float], bool],
         store: str,
-        limit: float | None,
-        **dependencies: Any,
     ) -> None:
         policy = worker.policy
-        clock = dependencies["clock"]
+        clock = dependencies.clock
         self._endpoint = Endpoint()
         self._network = self.network(self._endpoint, clock, policy)
         self._network.toward = store_hosts(store)
-        self._consumer = Consumer(worker.group, self._connect, policy, clock, dependencies["rng"])
+        self._consumer = Consumer(worker.group, self._connect, policy, clock, dependencies.rng)
         self._items = ItemAgenda(
             agenda,
             worker.buckets,
@@ -107,10 +105,10 @@ class SharedLifeCycle(TokenLifeCycle):
         self._buckets = worker.buckets
         self._mismatch_log = LogThrottle(log, clock)
         self._fence = 0  # the last bucket's fencing token, so that the next round continues above it
-        super().__init__(worker, self._coordinate, self._items, limit=limit, **dependencies)
+        super().__init__(worker, self._coordinate, self._items, dependencies)
         self._bucket_worker = worker
         self._zone = find_zone(zone_name(worker.timezone)) if worker.schedule else UTC
-        self._bucket_limit = limit
+        self._bucket_limit = dependencies.time_limit
         self._bucket_executor = WorkExecutor(
             worker.group, work, self._supervisor, self._on_event, kinds=BUCKET_EVENT_KINDS
         )

@@ -313,3 +313,9 @@ def test_mixing_slots_and_a_schedule_in_one_group_is_logged(
     fake_clock.advance(600)
     (warning,) = (record.getMessage() for record in caplog.records if record.levelname == "WARNING")
     assert "uses iteration_length, but this worker uses a schedule" in warning
+
+
+def test_signature_gives_each_option_its_type_and_none_as_its_default():
+    parameters = inspect.signature(TokenWorker).parameters
+    assert parameters["sticky"].annotation == bool | None
+    assert all(each.annotation is not each.empty and each.default is None for each in parameters.values())
