@@ -5,6 +5,7 @@ they are cheap enough to check before every side effect, and stay correct even i
 """
 
 import contextlib
+import math
 import sys
 import threading
 from collections.abc import Callable, Mapping
@@ -20,6 +21,7 @@ from election.events import Event, EventKind, OnEvent, emit_event
 from election.lease import Lease, LeasePolicy
 from election.record import Record, State, merge_orders
 from election.register import Register, Swap
+from election.request_queue import call_with_deadline
 from election.rules import Lost, expired, reconcile, renewed
 from election.runtime.forks import fork_detector
 from election.runtime.lazy_imports import lazy_getattr
@@ -201,7 +203,8 @@ class LeaseTerm:
             self._end("resigned")
             try:
                 if was_leading:
-                    self._release(lease)
+                    # A signal handler or a finalizer may release this lease in the middle of another's acquisition.
+                    call_with_deadline(math.inf, self._release, lease)
             except (StoreUnavailable, BadRecord) as exc:
                 log.warning(
                     "%s: could not release the lease, so standbys must wait for it to expire: %s", self.name, exc

@@ -1,0 +1,132 @@
+"""The queue of threads at a store's connection, which a caller with a timeout leaves while the store is failing.
+
+Each request to a silent store takes the store's timeout, so staying would cost one timeout for every thread ahead.
+A `Register` method has no deadline argument, so the deadline reaches the queue in a context variable.
+"""
+
+import math
+import threading
+import time
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+from election.errors import StoreUnavailable
+
+T = TypeVar("T")
+
+MIN_QUEUE_SECONDS = 3.0
+"""How long even a caller with `timeout=0` stays in the queue, so that a brief stall fails only a few requests."""
+FAILURES_IN_AN_OUTAGE = 2
+"""One failure may be that of a dead connection. The second in a row is on a new one."""
+CHECK_INTERVAL_SECONDS = 0.1
+_NO_TIMEOUT = -1
+
+_deadline = ContextVar("queue_deadline", default=(0, math.inf))
+"""A thread's ID and its deadline. The ID exempts threads that inherit the context, such as a new renewer."""
+
+
+def queue_deadline(timeout: float | None) -> float:
+    """Return the deadline for `call_with_deadline` of a wait that starts now."""
+    if timeout is None:
+        return math.inf
+    return time.monotonic() + max(timeout, MIN_QUEUE_SECONDS)
+
+
+def call_with_deadline(deadline: float, work: Callable[..., T], *args: Any) -> T:
+    """Return `work(*args)`. After `deadline`, its requests do not wait behind failing ones."""
+    previous = _deadline.get()
+    if deadline == previous[1] == math.inf:
+        return work(*args)
+    try:
+        _deadline.set((threading.get_ident(), deadline))
+        return work(*args)
+    finally:
+        _deadline.set(previous)
+
+
+class Outcomes:
+    """How the latest requests on a connection have ended. As a context manager, it records one request."""
+
+    def __init__(self) -> None:
+        self.succeeded_at = -math.inf
+        self._failed_at = -math.inf
+        self._failures_in_a_row = 0
+        self._reason = ""
+
+    def record_success(self) -> None:
+        """Record that the store has responded."""
+        self._failures_in_a_row = 0
+        self.succeeded_at = time.monotonic()
+
+    def record_failure(self, reason: str) -> None:
+        """Record a failed request. Other callers' errors will show `reason`."""
+        self._reason = reason
+        self._failures_in_a_row += 1
+        self._failed_at = time.monotonic()
+
+    def raise_if_failing(self, since: float) -> None:
+        """Raise `StoreUnavailable` if there is an outage, and a request has confirmed it after the time `since`."""
+        if self._failures_in_a_row >= FAILURES_IN_AN_OUTAGE and self._failed_at > since:
+            raise StoreUnavailable(f"The timeout passed while other requests to the store were failing: {self._reason}")
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        if error is None:
+            self.record_success()
+        elif isinstance(error, StoreUnavailable):
+            self.record_failure(str(error))
+        elif isinstance(error, Exception):
+            self.record_failure(type(error).__name__)  # a driver's own message may contain the password
+
+
+class RequestQueue:
+    """Holds a connection's lock for one request. Use it as `with queue, queue.outcomes:`.
+
+    Entering raises `StoreUnavailable` if the caller's deadline has passed and the requests ahead of it are failing.
+    """
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.outcomes = Outcomes()
+
+    def __enter__(self) -> None:
+        # Ctrl-C can arrive between a call and the assignment of its result, which would leak the lock. It cannot
+        # arrive between `map` and `extend`, because both run in C.
+        acquired: list[bool] = []
+        try:
+            acquired.extend(map(self.lock.acquire, [False]))
+            if not acquired[-1]:
+                self._wait(acquired)
+        except BaseException:
+            if True in acquired:
+                self.lock.release()
+            raise
+
+    @property
+    def __exit__(self) -> Callable[..., None]:
+        """The lock's own method, because Ctrl-C could interrupt one of ours before it has released the lock."""
+        return self.lock.__exit__
+
+    def _wait(self, acquired: list[bool]) -> None:
+        """Wait for the lock, and append the result of each attempt to `acquired`."""
+        thread, deadline = _deadline.get()
+        if thread != threading.get_ident():
+            deadline = math.inf
+        queued_at = time.monotonic()
+        while not acquired[-1]:
+            timeout = _next_timeout(deadline, self.outcomes.succeeded_at, time.monotonic())
+            acquired.extend(map(self.lock.acquire, [True], [timeout]))
+            if time.monotonic() >= deadline:
+                self.outcomes.raise_if_failing(since=queued_at)
+
+
+def _next_timeout(deadline: float, succeeded_at: float, now: float) -> float:
+    """Return how long to wait for the lock before checking for an outage."""
+    # Each check sends a thread to the back of the queue, so on a store that is merely slow, checks would starve it.
+    is_merely_slow = succeeded_at >= deadline
+    if is_merely_slow or deadline - now > threading.TIMEOUT_MAX:
+        return _NO_TIMEOUT
+    return max(deadline - now, CHECK_INTERVAL_SECONDS)
