@@ -52,6 +52,7 @@ from discovery.beacon.timing import (
 )
 from discovery.errors import BadAnnouncement, BadTime, MulticastUnavailable
 from election.durations import Duration, total_seconds
+from election.runtime.enum_names import warn_of_enum_names
 from election.runtime.forks import fork_detector
 from election.runtime.lazy_imports import lazy_getattr
 from election.validation import check_number
@@ -296,7 +297,11 @@ class Beacon:
 
 
 def _packed(properties: Properties) -> bytes:
-    return properties if isinstance(properties, bytes) else pack(properties)
+    if isinstance(properties, bytes):
+        return properties
+    packed = pack(properties)
+    warn_of_enum_names(*properties, *properties.values())
+    return packed
 
 
 def new_name(kind: str) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 from election.errors import StoreUnavailable
 from election.record import MAX_NAME_BYTES
 from election.register import PREFIX_PATTERN, Cell, FullRegister, Hints, Register, Swap, prefixed, with_default_methods
+from election.runtime.enum_names import warn_of_enum_names
 
 _DIGEST_LENGTH = 16
 
@@ -38,6 +39,7 @@ class PrefixedRegister(FullRegister):
             digest = hashlib.sha256(raw).hexdigest()[:_DIGEST_LENGTH]
             suffix = separator + digest
             name = raw[: room - len(suffix)].decode(errors="ignore") + suffix
+        warn_of_enum_names(name)
         return prefixed(self.prefix, name)
 
     def identity(self) -> str:

@@ -15,6 +15,7 @@ from election import BadPolicy, Register
 from election.cell import LeaseCell, read_record, retry_until_settled
 from election.errors import BadRecord
 from election.record import MAX_NAME_BYTES, Record, State
+from election.runtime.enum_names import warn_of_enum_names
 from politics.sharing.feeds.attempts import ItemAttempts, decode_attempts
 
 NAME_SEPARATOR = "/failed item "
@@ -69,6 +70,7 @@ class FailureStore:
             taken = self._indexes.values()
             free = next(index for index in itertools.count() if index not in taken)
             index = self._indexes.setdefault(history.number, free)
+        warn_of_enum_names(self._feed)
         self._write(index, history.encode())
 
     def clear(self, number: int) -> None:
