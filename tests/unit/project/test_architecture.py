@@ -121,39 +121,46 @@ ADAPTER_OF = {
     "starlette": "politics/ops/dashboard/app.py",
     "uvicorn": "politics/ops/dashboard/server.py",
 }
-# We are a guest in the application's process. Only these files may inspect frames, bytecode, the heap or /proc.
-# Remove entries, but do not add any: state a limit in the manual instead.
+# We are a guest in the application's process. Only these files may inspect frames, bytecode or the garbage collector,
+# or hook imports. Remove entries, here and below, but do not add any: state a limit in the manual instead.
 INTROSPECTING = {
-    "discovery/addresses.py",
-    "discovery/registry/health.py",
-    "discovery/registry/lending/journal.py",
+    "discovery/_compat/__init__.py",
     "discovery/remote/handler.py",
-    "election/crash_marks.py",
+    "election/_compat/__init__.py",
     "election/locks/lock.py",
     "election/locks/with_blocks.py",
     "election/runtime/greenlets.py",
-    "election/runtime/process_tags.py",
-    "election/stores/sqlite/presence.py",
+    "politics/__main__.py",
+    "politics/_compat/__init__.py",
     "politics/_compat/subclasses.py",
-    "politics/ops/command/process_group.py",
-    "politics/runtime/watchdog.py",
-    "politics/ops/doctor/probe.py",
-    "politics/runtime/child_processes.py",
     "politics/runtime/event_loop.py",
-    "politics/runtime/process_tree.py",
     "politics/runtime/stack.py",
     "politics/runtime/time_limits.py",
     "politics/runtime/validation.py",
     "politics/sharing/feeds/items.py",
     "politics/sharing/feeds/loop_exit.py",
-    "politics/sharing/feeds/partial_line.py",
     "politics/testing/turns.py",
+}
+READING_PROC = {
+    "discovery/addresses.py",
+    "discovery/registry/health.py",
+    "discovery/registry/lending/journal.py",
+    "election/crash_marks.py",
+    "election/runtime/process_tags.py",
+    "election/stores/sqlite/presence.py",
+    "politics/ops/command/process_group.py",
+    "politics/ops/doctor/probe.py",
+    "politics/runtime/child_processes.py",
+    "politics/runtime/process_tree.py",
+    "politics/runtime/watchdog.py",
+    "politics/sharing/feeds/partial_line.py",
 }
 INTROSPECTION_NAME = re.compile(
     r"_getframe\w*|_current_frames|currentframe|getouterframes|(walk|extract|format|print)_stack"
     r"|(tb|gi|cr|ag|gr)_frame|f_(back|locals|globals|code)|__code__|co_(code|names)"
-    r"|get_(objects|referrers|referents)|getrefcount"
+    r"|get_(objects|referrers|referents)|getrefcount|set(trace|profile)\w*|meta_path|path_hooks|__import__"
 )
+INTROSPECTION_MODULES = {"dis", "gc", "opcode"}
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("architecture")]  # parse the modules only once
 
@@ -300,14 +307,33 @@ def is_introspection(node):
             return True
         case ast.Attribute(attr=name) | ast.alias(name=name):
             return INTROSPECTION_NAME.fullmatch(name) is not None
+    return False
+
+
+def introspects(module):
+    return bool(top_level_imports(module) & INTROSPECTION_MODULES) or any(map(is_introspection, ast.walk(tree(module))))
+
+
+def test_exactly_the_listed_files_use_introspection():
+    assert {module.as_posix() for module in MODULES if introspects(module)} == INTROSPECTING
+
+
+def test_design_explains_each_use_of_introspection():
+    section = (ROOT / "docs/design.md").read_text().partition("## Introspection")[2].partition("\n## ")[0]
+    explained = tuple(re.findall(r"`(\S+/\S+\.py)`", section))
+    assert {module for module in INTROSPECTING if not module.endswith(explained)} == set()
+
+
+def is_path_in_proc(node):
+    match node:
         case ast.Constant(value=str(text)):
             return text == "/proc" or text.startswith("/proc/")
     return False
 
 
-def test_exactly_the_listed_files_use_introspection():
-    found = {module.as_posix() for module in MODULES if any(map(is_introspection, ast.walk(tree(module))))}
-    assert found == INTROSPECTING
+def test_exactly_the_listed_files_read_proc():
+    found = {module.as_posix() for module in MODULES if any(map(is_path_in_proc, ast.walk(tree(module))))}
+    assert found == READING_PROC
 
 
 def test_every_logger_is_guarded():
