@@ -1,4 +1,9 @@
-"""Formats --help as plain text of at most 80 columns, and adds hints to usage errors."""
+"""Formats --help as plain text of at most 80 columns, and adds hints to usage errors.
+
+typer does the parsing. Its own help has no setting for what this module changes: it breaks lines at the hyphens of an
+option's name, truncates the summaries of commands, and cannot show `NAME -- COMMAND` as it is typed. It also exits
+with 2 after every usage error, which a monitor that runs `--check` reads as CRITICAL.
+"""
 
 import inspect
 import itertools

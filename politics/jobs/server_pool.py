@@ -1,4 +1,8 @@
-"""A small pool of connections to a database server, shared by all threads."""
+"""A small pool of connections to a database server, shared by all threads.
+
+Threads get connections in the order in which they asked. SQLAlchemy's `QueuePool` lets a busy thread take back the
+connection that it has just returned, so with more threads than connections, some starve until they time out.
+"""
 
 from __future__ import annotations
 
@@ -49,9 +53,6 @@ class DatabaseServer(abc.ABC):
 
     A connection can die silently, for example when a firewall drops it. A statement sent on it would hang with an
     unknown outcome, so idle connections are probed before use.
-
-    Threads get connections in the order in which they asked. SQLAlchemy's `QueuePool` lets a busy thread take back the
-    connection that it has just returned, so with more threads than connections, some starve until they time out.
 
     Args:
         dialect: the SQLAlchemy URL scheme.
