@@ -137,7 +137,8 @@ def test_once_per_runs_each_cron_start_once_across_dst(season, zone, cron, hours
     record = Record(7, "holder", 1, 10_000, State.OPEN)
     for start in itertools.islice(Cron(cron, zone).after(begin), 42 * 24 // hours):
         assert not ran_within(record, hours * 3600, start, 0.0, utc_offset), datetime.fromtimestamp(start / 1000, UTC)
-        record = replace(record, note=metadata_after_success(last_run_metadata(record), hours * 3600, start, 0.0))
+        note = metadata_after_success(last_run_metadata(record), hours * 3600, start, 0.0, utc_offset)
+        record = replace(record, note=note)
         assert ran_within(record, hours * 3600, start + 60_000, 0.0, utc_offset), "a second host, a minute late"
 
 
@@ -152,6 +153,30 @@ def test_once_per_uses_the_local_time_zone(zone, status, monkeypatch, request):
             patch.setattr("politics.cli.lock.wall_ms", lambda now=now: now)
             result = politics("lock", zone, "--store", "memory://dst", "--once-per", "6h", "--", "true")
             assert result.status == expected
+
+
+@pytest.mark.parametrize(
+    "starts",
+    [
+        pytest.param(["03-05T07:00", "03-06T07:00", "03-07T15:00", "03-08T07:00"], id="spring"),
+        pytest.param(["10-29T07:00", "10-30T07:00", "10-31T15:00", "11-01T07:00"], id="autumn"),
+        pytest.param(["03-06T07:00", "03-07T07:00", "03-08T07:00", "03-09T15:00", "03-10T07:00"], id="days later"),
+        pytest.param(["03-05T02:30", "03-06T02:30", "03-07T15:00", "03-08T03:00"], id="skipped hour"),
+        pytest.param(["03-06T02:00", "03-07T02:00", "03-08T03:00", "03-09T15:00", "03-10T02:00"], id="after that hour"),
+        pytest.param(["03-05T07:00", "03-06T07:00", "03-07T15:00", "03-08T08:00"], id="cron in UTC"),
+    ],
+)
+def test_once_per_keeps_the_usual_time_of_day_across_dst(starts, monkeypatch, request):
+    """The run at 15:00 makes up for a missed one. It must not replace the next day's."""
+    command = ["lock", request.node.name, "--store", "memory://dst", "--once-per", "1d", "--", "true"]
+    request.addfinalizer(time.tzset)
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", "America/New_York")
+        time.tzset()
+        for start in starts:
+            now = int(datetime.fromisoformat(f"2026-{start}:30").timestamp() * 1000)
+            patch.setattr("politics.cli.lock.wall_ms", lambda now=now: now)
+            assert [politics(*command).status for _host in range(2)] == [0, 77], start
 
 
 def test_punctuality_is_judged_by_the_request_time() -> None:
