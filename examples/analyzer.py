@@ -2,9 +2,9 @@
 
     python examples/analyzer.py                       # in several terminals; then kill one
     politics run examples/analyzer.py:Analyzer        # the same, under a service manager
-    politics status analyzer --servers 127.0.0.1:11211    # shows the assignments
+    politics status analyzer --store memcached://127.0.0.1:11211    # shows the assignments
 
-Leases are stored in memcached at 127.0.0.1:11211; override that with `--servers` or `--store`. Results go to the
+Leases are stored in memcached at 127.0.0.1:11211; override that with `--store`. Results go to the
 directory `$ANALYSIS_FOLDER` (default `analysis`). The structure follows the example in the Ruby gem Politics.
 
 A customer's bucket is their number modulo 16, and each bucket writes one file. A `FenceGuard` stops a paused worker
@@ -28,7 +28,7 @@ class Analyzer(StaticQueueWorker):
     group = "analyzer"
     buckets = 16
     iteration_length = 60
-    servers = ("127.0.0.1:11211",)
+    store = "memcached://127.0.0.1:11211"
 
     def perform(self, bucket: int, term: Term) -> None:
         """Analyze one bucket, and write the result."""
@@ -48,7 +48,6 @@ class Analyzer(StaticQueueWorker):
 def main() -> None:
     """Analyze until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Analyze customers, each bucket on one worker.")
-    parser.add_argument("--servers", metavar="HOST:PORT", nargs="+", help="the memcached servers (127.0.0.1:11211)")
     parser.add_argument("--store", metavar="URL", help="another store, such as sqlite:///leases.db")
     options = vars(parser.parse_args())
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")

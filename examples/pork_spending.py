@@ -4,7 +4,7 @@
     python examples/pork_spending.py            # in several terminals; then kill the leader
     politics run examples/pork_spending.py:PorkSpendingTokenWorker      # the same, under a service manager
 
-Leases are stored in memcached at 127.0.0.1:11211; override that with `--servers` or `--store`. The queue is the
+Leases are stored in memcached at 127.0.0.1:11211; override that with `--store`. The queue is the
 directory `$PORK_FOLDER` (default `pork`). The structure follows the example in the Ruby gem Politics.
 
 Each piece is spent exactly once, even if the leader is killed. That guarantee comes from an atomic rename from `queue`
@@ -55,7 +55,7 @@ class PorkSpendingTokenWorker(TokenWorker):
 
     group = "pork_spending_token_worker"
     iteration_length = 10
-    servers = ("127.0.0.1:11211",)
+    store = "memcached://127.0.0.1:11211"
 
     def perform(self, term: Term) -> None:
         """Spend up to five pieces."""
@@ -73,7 +73,6 @@ def main() -> None:
     """Fill the queue, or spend it until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Spend the pork barrel.")
     parser.add_argument("--fill", action="store_true", help="add 100 pieces to the queue and exit")
-    parser.add_argument("--servers", metavar="HOST:PORT", nargs="+", help="the memcached servers (127.0.0.1:11211)")
     parser.add_argument("--store", metavar="URL", help="another store, such as sqlite:///pork/leases.db")
     parser.add_argument("--iteration-length", metavar="SECONDS", type=float, help="time between runs (10)")
     parser.add_argument("--lease-ttl", metavar="SECONDS", type=float, help="lease duration (10)")

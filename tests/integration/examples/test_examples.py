@@ -70,7 +70,7 @@ def test_pork_spending_runs_as_a_script_and_stops_gracefully(tmp_path: Path, old
 def test_pork_spending_defaults_to_the_local_memcached() -> None:
     worker = load(PORK).PorkSpendingTokenWorker
     assert (worker.group, worker.iteration_length) == ("pork_spending_token_worker", 10)
-    assert list(worker.servers) == ["127.0.0.1:11211"]
+    assert worker.store == "memcached://127.0.0.1:11211"
 
 
 def test_price_list_readers_never_see_a_partial_write() -> None:

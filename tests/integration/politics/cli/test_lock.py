@@ -338,7 +338,7 @@ def test_documented_crontab_line_runs_once_and_is_quiet_elsewhere(locks: Locks, 
         (locks.directory / name).write_text("#!/bin/sh\necho reported\n")
         (locks.directory / name).chmod(0o700)
     line = line.replace("/srv/venv/bin", str(POLITICS.parent)).replace("/srv", str(locks.directory))
-    line = re.sub(r"--servers \S+", f"--store {locks.url}", line)
+    line = re.sub(r"--store \S+", f"--store {locks.url}", line)
     assert locks.url in line, "the test must not ask the server of the example"
     outcome = []
     for host in ("first", "second"):
