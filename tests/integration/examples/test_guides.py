@@ -90,10 +90,10 @@ def freezing_once(test: Rehearsal, hosts: tuple[Scheduler, ...]) -> Callable[[st
 
 class TestFailures:
     def test_three_retries_fit_into_seven_minutes(self, test: Rehearsal) -> None:
-        page = recipe("failures", "Retry a job that fails")
+        page = recipe("failures", "Retries, crashes, timeouts and shutdown")
         page.print.side_effect = ConnectionError
         run_at(test, page.jobs, NIGHT, seconds=7 * 60)
-        assert printed(page) == [f"writing the bills, attempt {attempt}" for attempt in (1, 2, 3, 4)]
+        assert printed(page) == ["billing customer 1"] * 4
 
     def test_later_nights_wait_for_a_failing_one(self, test: Rehearsal) -> None:
         page = recipe("failures", "Retry until it succeeds")
