@@ -215,7 +215,7 @@ def test_actions_work_only_with_the_token(make_stage: MakeStage, old_store: str,
         page = visit(url)
         group_of(page, group).locator("summary").click()
         group_of(page, group).get_by_role("button", name="Pause").click()  # appears once a slot has started
-        for token, answer in (("a guess", "Invalid token"), (TOKEN, "Paused.")):
+        for token, answer in (("a guess", "Invalid token"), ("合言葉", "Invalid token"), (TOKEN, "Paused.")):
             page.get_by_label("Token").fill(token)
             page.get_by_role("button", name="Yes").click()
             expect(page.locator("#answer")).to_contain_text(answer)
