@@ -2,6 +2,8 @@
 
 import contextlib
 
+import pytest
+
 from election import Candidate, open_register
 from politics import Group, Scheduler, run_history
 from tests.support.commands import politics
@@ -23,9 +25,16 @@ def test_forgotten_job_is_ignored_until_it_runs_again(old_store):
         assert "shop/gone" in run("status", "--json").out
 
 
-def test_a_scheduler_is_retired_only_once_it_has_stopped(old_store):
+@pytest.mark.parametrize("replaces_a_worker", [False, True])
+def test_a_scheduler_is_retired_only_once_it_has_stopped(old_store, replaces_a_worker):
     def run(*words):
         return politics(*words, "--store", old_store)
+
+    if replaces_a_worker:
+        with contextlib.closing(open_register(old_store)) as register:
+            note = {"tick": 1_764_036_000_000, "work": "ran"}
+            Candidate(register, "shop").campaign(plan=lambda _view: note).resign()
+        assert run("forget", "shop", "--yes").status == 0
 
     jobs = Scheduler("shop", store=old_store)
     jobs.every(3600, name="bill", at_start=True)(lambda: None)
