@@ -4,7 +4,7 @@ import secrets
 
 from election.clock import SystemClock
 from election.witness import WITNESS_CELL
-from politics.worker.cron.job_list import JobListWriter, list_key, read_job_list
+from politics.worker.cron.job_list import JobListWriter, has_overflowed, list_key, read_job_list
 from tests.contract.conftest import each_store
 from tests.support.commands import politics
 from tests.support.registers import with_prefix
@@ -21,6 +21,10 @@ def test_job_list_is_stored_and_never_shown(stores, opened):
             jobs = {f"{scheduler}/{secrets.token_hex(8)}" for _ in range(count)}
             JobListWriter(register, scheduler, jobs, SystemClock()).check_if_due()
             assert read_job_list(register, scheduler) == jobs
+        assert not has_overflowed(register, scheduler)
+        too_many = {f"{scheduler}/{secrets.token_hex(36)}" for _ in range(2000)}
+        JobListWriter(register, scheduler, jobs | too_many, SystemClock()).check_if_due()
+        assert has_overflowed(register, scheduler)
 
     register = opened(prefixed_url)
     assert register.shard(WITNESS_CELL).swap(WITNESS_CELL, b"not a lease", None)

@@ -8,7 +8,7 @@ from election.register import lease_names, prefixed, prefixes_of
 from election.stores.quorum.cells import Snapshot
 from election.stores.quorum.register import IDENTITY_KEY, INDEX_CELLS, QuorumRegister
 from politics.ops.doctor.quorums import lacking_servers, needs_unreachable_server
-from politics.worker.cron.job_list import list_key
+from politics.worker.cron.job_list import list_key, overflow_key
 from politics.worker.history.runs import history_key
 
 
@@ -46,7 +46,7 @@ def _owners_by_key(register: QuorumRegister) -> dict[str, str]:
             owner = f"{lease} (prefix {prefix})" if prefix else lease
             # A scheduler's job list and a semaphore's history are stored under the start of their leases' names.
             parents = [lease[:end] for end in range(1, len(lease)) if lease[end] == "/"]
-            cells = [lease, *map(history_key, [lease, *parents]), *map(list_key, parents)]
+            cells = [lease, *map(history_key, [lease, *parents]), *map(list_key, parents), *map(overflow_key, parents)]
             for cell in cells:
                 owners.setdefault(prefixed(prefix, cell), owner)
     return owners

@@ -12,7 +12,7 @@ from election.clock import SystemClock
 from election.stores.quorum import QuorumRegister
 from election.stores.quorum.cells import Snapshot
 from politics.ops.doctor import checks
-from politics.worker.cron.job_list import JobListWriter, read_job_list
+from politics.worker.cron.job_list import JobListWriter, has_overflowed, overflow_key, read_job_list
 from politics.worker.history.runs import history_key
 from tests.support.commands import politics
 from tests.support.harness import SLACK, MakeStage
@@ -129,6 +129,7 @@ def test_doctor_names_and_copies_idle_records_so_that_a_rolling_restart_loses_no
         assert register.names() == leases
         assert register.swap(history_key("backup"), b"runs", None)
         JobListWriter(register, "shop", {"shop/bill"}, SystemClock()).check_if_due()
+        assert register.swap(overflow_key("shop"), b"1", None)
         stored = [register.read(key).data for key in keys]
 
     for server in three:
@@ -140,6 +141,7 @@ def test_doctor_names_and_copies_idle_records_so_that_a_rolling_restart_loses_no
     with contextlib.closing(open_register(url + prefix)) as register:
         assert [register.read(key).data for key in keys] == stored
         assert (register.names(), read_job_list(register, "shop")) == (leases, {"shop/bill"})
+        assert has_overflowed(register, "shop")
 
 
 def test_doctor_does_not_call_a_restarted_server_complete_while_another_is_down(

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from election import ElectionError, look, open_register
+from election import ElectionError, Lock, look, open_register
 from election.record import PAUSED
 from politics import Group, Scheduler, TokenWorker
 from politics.ops.overview.control import retire
@@ -15,6 +15,7 @@ from politics.worker.cron.job_list import (
     RECHECK_SECONDS,
     JobListWriter,
     list_key,
+    overflow_key,
     read_job_list,
 )
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
@@ -205,6 +206,37 @@ def test_list_that_does_not_fit_is_logged(fake_clock, register, caplog):
     names = {f"huge/{random.Random(number).randbytes(36).hex()}" for number in range(2000)}
     JobListWriter(register, "huge", names, fake_clock).check_if_due()
     assert [record.levelname for record in caplog.records if "do not fit" in record.message] == ["WARNING"]
+
+
+@pytest.fixture
+def too_many(monkeypatch):
+    """Job names that overflow the list, which is made small."""
+    monkeypatch.setattr("politics.worker.cron.job_list.CELL_SIZES_BYTES", (64,))
+    return sorted(random.Random(number).randbytes(30).hex() for number in range(3))
+
+
+def test_name_covers_the_jobs_that_overflow_the_list(fake_clock, register, too_many):
+    with Lock("shop/stock", store=register), Poller(), scheduler("shop/eu"):
+        for jobs in (["bill"], too_many, ["mail"]):  # the last process rewrites the list
+            with scheduler(jobs=jobs):
+                fake_clock.advance(15)
+        assert read_job_list(register, "shop") == {*JOBS}
+        assert_name_covers(register, sorted([*JOBS, *(f"shop/{job}" for job in too_many)]))
+
+
+def test_overflow_is_marked_again_after_a_loss(fake_store, fake_clock, register, too_many):
+    jobs = sorted([*JOBS, *(f"shop/{job}" for job in too_many)])
+    with scheduler(), scheduler(jobs=too_many):
+        fake_clock.advance(15)
+        fake_store.evict(overflow_key("shop"))
+        fake_clock.advance(RECHECK_SECONDS)
+        assert scheduler_jobs(register, "shop") == jobs
+
+        fake_store.restart()
+        fake_clock.advance(3)
+        assert Group("shop", store=register).pause()
+        fake_clock.advance(30)
+        assert paused(register) == jobs
 
 
 def test_jobs_and_groups_are_found_after_memcached_is_flushed(own_memcached):
