@@ -10,7 +10,7 @@ STATUS_OPTIONS = ("--store", "--servers", "--watch", "--wide", "--json", "--chec
 
 
 def main() -> None:
-    """Run the CLI. Ctrl-C exits with status 130 and no traceback, even during imports."""
+    """Run the CLI. Ctrl-C exits without a traceback, even during imports."""
     try:
         _find_own_packages()
         if _runs_status(sys.argv[1:]):
@@ -20,7 +20,9 @@ def main() -> None:
 
             main()
     except KeyboardInterrupt:
-        sys.exit(130)
+        from politics.interrupt import exit_interrupted
+
+        exit_interrupted()
 
 
 def _runs_status(words: list[str]) -> bool:

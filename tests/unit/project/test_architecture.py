@@ -57,9 +57,10 @@ LAYERS = {
     },
     "politics": {
         "__init__": f"health name_clash ops {CORE} {ADD_ONS}",
-        "__main__": "cli name_clash peers",
+        "__main__": "cli interrupt name_clash peers",
         "_compat": "name_clash",
         "name_clash": "",
+        "interrupt": "",
         "settings": "_compat",
         "health": "_compat runtime worker",
         "metrics": "health runtime",
@@ -76,7 +77,7 @@ LAYERS = {
         "testing": f"{CORE} scheduling sharding sharing",
         "pytest_plugin": "testing",
         "ops": f"health {CORE} {ADD_ONS}",
-        "cli": f"__init__ health metrics monitoring name_clash ops {CORE} {ADD_ONS}",
+        "cli": f"__init__ health interrupt metrics monitoring name_clash ops {CORE} {ADD_ONS}",
     },
 }
 # What a package may import from the other two. `politics` may import anything.

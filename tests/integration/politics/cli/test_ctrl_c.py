@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+import socket
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from discovery import Registry, RingServer
+from election import Lock
 from tests.support.commands import politics
 from tests.support.leaks import free
 from tests.support.processes import running
@@ -69,6 +71,32 @@ def test_ctrl_c_stops_the_script_and_leaves_nothing_held(name, wrappers, shop, o
     assert not registry.providers("distributed://shop/Api")
     with registry.borrow("Stock", timeout=DEADLINE):
         pass
+
+
+def test_ctrl_c_stops_a_script_that_waits_for_the_lock(wrappers, old_store):
+    with Lock("billing", store=old_store, ttl=600), script(*wrappers["lock"]) as screen:
+        screen.see("Waiting for billing")
+        screen.type("\x03")
+        assert screen.wait() == -signal.SIGINT
+    assert "Traceback" not in screen.text
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["lock", "billing", "--wait", "0", "--store-timeout", "1"],
+        ["borrow", "distributed://shop/Stock", "--wait", "1h"],
+    ],
+    ids=["lock", "borrow"],
+)
+def test_ctrl_c_stops_a_script_that_waits_for_a_silent_store(words):
+    """For `lock`, the request outlasts `--store-timeout`, so that the wait ends in an error."""
+    with socket.create_server((LOOPBACK, 0)) as server:
+        server.settimeout(DEADLINE)
+        store = f"memcached://{LOOPBACK}:{server.getsockname()[1]}?timeout=5"
+        with script(POLITICS, *words, "--store", store) as screen, server.accept()[0]:
+            screen.type("\x03")
+            assert screen.wait() == -signal.SIGINT
 
 
 def test_ctrl_c_passes_through_nested_wrappers_and_skips_the_hold(wrappers, old_store):

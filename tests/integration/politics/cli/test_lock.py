@@ -92,6 +92,7 @@ class Locks:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
+            start_new_session=True,  # the exit status after SIGINT must not depend on whether pytest has a terminal
         )
         self.running.append(run)
         assert run.stdout is not None
