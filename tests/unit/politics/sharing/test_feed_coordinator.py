@@ -220,8 +220,10 @@ def coordinator(
 
 
 @pytest.mark.parametrize("kind", [list, iter])
-def test_emptied_source_is_an_error_for_each_later_feeder(kind: Any) -> None:
-    with coordinator(lambda: kind(range(10 * WINDOW_ITEMS))) as feeder:
+@pytest.mark.parametrize("length", [2, 10 * WINDOW_ITEMS])
+def test_emptied_source_is_an_error_for_each_later_feeder(kind: Any, length: int) -> None:
+    with coordinator(lambda: kind(range(length))) as feeder:
+        until(lambda: length > WINDOW_ITEMS or feeder.status()["items"] == length)
         (assignment,) = feeder.exchange("a", [], 1) or []
         feeder.exchange("a", [(assignment.number, assignment.fence, ItemOutcome.DONE, None)], 0)
         state = stored(feeder.state())
@@ -230,13 +232,20 @@ def test_emptied_source_is_an_error_for_each_later_feeder(kind: Any) -> None:
             until(lambda: feeder.state().complete)
             assert isinstance(feeder.error, CannotTravel)
             state = stored(feeder.state())
+    with coordinator(lambda: kind(range(1, length)), state=state) as feeder:
+        assert [each.data for each in feeder.exchange("a", [], 1) or []] == ["1"]
 
 
-def test_generator_that_was_read_to_its_end_may_be_empty_for_the_next_feeder() -> None:
-    with coordinator(lambda: iter(range(3))) as feeder:
+@pytest.mark.parametrize("kind", [list, iter])
+def test_source_whose_items_were_all_assigned_may_be_empty_for_the_next_feeder(kind: Any) -> None:
+    with coordinator(lambda: kind(range(3))) as feeder:
         until(lambda: feeder.status()["items"] == 3)
+        assert stored(feeder.state()).newest.is_unassigned
+        held = {each.number: each.fence for _ in range(3) for each in feeder.exchange("a", [], 1) or []}
         state = stored(feeder.state())
-    with coordinator(lambda: iter([]), state=state) as feeder:
+    with coordinator(lambda: kind([]), state=state) as feeder:
+        feeder.join("a", "a:1", 0, held, 2)
+        feeder.exchange("a", [(number, fence, "done", None) for number, fence in held.items()], 0, 2)
         assert until(lambda: feeder.state().complete) is True
 
 
@@ -465,3 +474,17 @@ def test_failed_item_that_has_left_the_source_is_reported(caplog: pytest.LogCapt
     with coordinator(lambda: [4, 5], state=state, store="memory://left") as feeder:
         assert feeder.exchange("a", [], 1)
     assert "no stamps" in caplog.text
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+@pytest.mark.parametrize("kept", [[], [0, 1]])
+def test_item_that_left_the_source_as_its_worker_died_is_no_warning(own_log, kept, attempts):
+    store = f"memory://finished-{len(kept)}-{attempts}"
+    positions = [each[1] for each in as_source(lambda: range(5)).begin(None) if each]
+    failures = FailureStore(open_register(store), "numbers")
+    failures.save(ItemAttempts(2, positions[1], attempts=attempts, error="its worker has died"))
+    state = stored(FeedState(Progress(2, 3, free=(2,)), positions[1], newest=positions[-1]))
+    with coordinator(lambda: [*kept, 3, 4], state=state, store=store) as feeder:
+        assert [each.data for each in feeder.exchange("a", [], 1)] == ["3"]
+    assert not failures.read()
+    assert "retried" not in own_log.text
