@@ -25,7 +25,8 @@ from election.stores.prefix import adapter_of
 from politics.jobs import Queue
 from tests.support.certificates import make_certificates
 from tests.support.commands import politics
-from tests.support.processes import ROOT
+from tests.support.processes import ROOT, free_port
+from tests.support.queues import queue_error
 from tests.support.registers import TIMES, increment, read_error, total, wait_for_cell
 from tests.support.servers.mysql import MYSQLD, MySQLServer
 from tests.support.waiting import DEADLINE, until
@@ -384,6 +385,14 @@ def test_unix_socket_and_ssl_modes(opened: Opened) -> None:
 def test_server_without_tls_is_rejected_if_tls_is_required(opened: Opened) -> None:
     with MySQLServer("tls-version=" if MYSQLD else "skip-ssl") as server:
         error = read_error(opened(f"{server.url}&ssl=true"))
+        plain = f"127.0.0.1:{server.port}"
+        down = f"127.0.0.1:{free_port()}"
+        for hosts in (plain, f"{plain},localhost:{server.port}"):
+            assert "TLS" in queue_error(f"mysql://root@{hosts}/politics?ssl=true")
+        for hosts in (f"{plain},{down}", f"{down},{plain}"):  # the server that is down may have TLS
+            with Queue(f"mysql://root@{hosts}/politics?ssl=true") as queue, pytest.raises(StoreUnavailable) as caught:
+                queue.put(1)
+            assert not caught.value.permanent
     assert error.permanent
     assert re.search("not support TLS|SSL is required", str(error))
 

@@ -156,9 +156,9 @@ def open_connection(
     """Return a new PyMySQL connection and its file descriptor. `options` are passed to PyMySQL.
 
     Raises:
-        pymysql.MySQLError, OSError: The server is unreachable or rejects the connection.
-        StoreRefused: The TLS files cannot be loaded, the server does not support TLS, or it asks for `login` in clear
-            text although TLS is not required.
+        pymysql.MySQLError, OSError: The server is unreachable, rejects the connection, or does not support TLS.
+        StoreRefused: The TLS files cannot be loaded, or the server asks for `login` in clear text although TLS is not
+            required.
         RuntimeError: PyMySQL lacks the library that encrypts the password.
     """
     context = None
@@ -188,7 +188,7 @@ def open_connection(
     is_plain_text = sock.fileno() >= 0
     if context and is_plain_text:
         connection.close()
-        raise StoreRefused("it does not support TLS")
+        raise pymysql.OperationalError(CR.CR_SSL_CONNECTION_ERROR, "it does not support TLS")  # as later versions do
     return connection, fileno
 
 
