@@ -25,8 +25,8 @@ from politics.jobs.lease_renewer import JobLease, JobLeaseRenewer
 from politics.jobs.notifier import ChangeNotifier
 from politics.jobs.scan_cursor import cooldown_seconds
 from politics.jobs.status import JobStatus, OnDead, newest_with_key, notify_dead, status
-from politics.jobs.tables import JobState
-from politics.jobs.transitions import AttemptId, Claimed, Enqueued, JobTable, Watermark, When
+from politics.jobs.tables import AttemptId, JobState
+from politics.jobs.transitions import Claimed, Enqueued, JobTable, Watermark, When
 from politics.jobs.user_connection import UserConnection, database_of
 from politics.jobs.validation import checked_key, checked_priority, checked_time, encoded, to_display_json
 from politics.runtime.loggers import guarded_logger

@@ -15,8 +15,7 @@ from collections.abc import Callable, Iterable
 from sqlalchemy import Connection, select, update
 
 from politics.jobs.database import Database
-from politics.jobs.tables import JobState, jobs
-from politics.jobs.transitions import AttemptId
+from politics.jobs.tables import AttemptId, JobState, jobs
 
 c = jobs.c
 

@@ -18,6 +18,9 @@ new table (created on demand) or a new column with a default does not need a new
 BATCH_SIZE = 1000
 """The most jobs that a bulk operation changes per transaction, so that it never blocks workers for long."""
 
+AttemptId = tuple[int, int]
+"""A job's id and attempt number."""
+
 
 class JobState(enum.IntEnum):
     """A job's state. States below `DONE` are unfinished. See `transitions` for the state machine."""

@@ -16,10 +16,10 @@ from collections.abc import Callable, Iterator, Sequence
 from election import ElectionError
 from politics.jobs.admin import JobAdmin
 from politics.jobs.skipped_renewals import renew_when_unlocked, wait_in_turns
+from politics.jobs.tables import AttemptId
 from politics.jobs.tasks.jobs import Jobs
 from politics.jobs.tasks.processes import WorkerProcesses
 from politics.jobs.tasks.worker import JobResult, JobWorker
-from politics.jobs.transitions import AttemptId
 from politics.jobs.validation import to_display_json
 
 

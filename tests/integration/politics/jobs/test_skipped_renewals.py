@@ -126,3 +126,18 @@ def test_waiting_ends_when_the_lease_is_lost(make, url):
     assert results[-1] is SkippedRenewal.LOST
     assert results.count(SkippedRenewal.LOST) == 1
     assert job.remaining() == 0
+
+
+@pytest.mark.parametrize("locked_index", range(3))
+def test_renewal_tells_locked_canceled_and_free_rows_apart(make, url, locked_index):
+    queue = make(lease=600)
+    queue.put_many(range(3))
+    running = [taken(queue) for _ in range(3)]
+    held = [(job.id, job.attempt) for job in running]
+    locked = running.pop(locked_index)
+    canceled, free = running
+    JobAdmin(queue._database).cancel(canceled.id)
+    with users_engine(url).begin() as connection:
+        lock(connection, locked)
+        assert queue._job_table().renew(held) == ({(free.id, 1)}, {(canceled.id, 1)})
+        assert queue._job_table().renew([(locked.id, 1)]) == (set(), set())

@@ -3,6 +3,7 @@
 import contextlib
 import logging
 import uuid
+from types import SimpleNamespace
 
 import pytest
 from pymysql.constants import CLIENT
@@ -221,3 +222,57 @@ def test_large_jobs_are_sent_in_small_batches(queue, monkeypatch):
     queue.put_many(data)
     assert sizes == [2, 2, 2]
     assert drained(queue) == data
+
+
+@pytest.mark.parametrize("server", [ON_POSTGRESQL], indirect=True)
+@pytest.mark.parametrize(
+    ("rows_per_second", "tiny_batches", "expected"),
+    [(1, 0, [2] * 15), (3, 0, [2] + [4] * 7), (100, 0, [2, 4, 8, 8, 8]), (100, 3, [10, 10, 10, 2, 4, 8, 8, 8])],
+)
+def test_batches_grow_while_the_link_is_fast(make, monkeypatch, rows_per_second, tiny_batches, expected):
+    sizes = []
+    monkeypatch.setattr(bulk_insert, "FIRST_BATCH_CHARS", 200)
+    monkeypatch.setattr(bulk_insert, "MAX_BATCH_CHARS", 800)
+    monkeypatch.setattr(bulk_insert, "BATCH_SIZE", 10)
+    monkeypatch.setattr(bulk_insert, "time", SimpleNamespace(monotonic=lambda: sum(sizes) / rows_per_second))
+    queue = make()
+    queue.size()
+
+    @event.listens_for(queue._database._connections._engine, "before_execute")
+    def count_rows(_connection, _statement, rows, *_):
+        if rows:
+            sizes.append(len(rows))
+
+    data = [0] * 10 * tiny_batches + ["x" * 100] * 30
+    assert len(queue.put_many(data)) == queue.size() == len(data)
+    assert sizes == expected
+
+
+@pytest.mark.parametrize("lost_count", [0, 1, 3])
+def test_renewal_works_although_every_transaction_would_stall(make, monkeypatch, lost_count):
+    """That is what a job does whose C calls each hold the GIL for longer than the timeout."""
+    queue = make(lease=600)
+    queue.put_many(range(3))
+    running = [taken(queue) for _ in range(3)]
+    lost = {(job.id, job.attempt - 1) for job in running[:lost_count]}
+    held = {(job.id, job.attempt) for job in running[lost_count:]}
+    expiries = text("SELECT id, until FROM politics_jobs WHERE queue = :name").bindparams(name=queue.name)
+    before = dict(queue._database.run(expiries))
+    with monkeypatch.context() as patch:
+        patch.setattr(queue._database._connections, "begin", lambda _: pytest.fail("began a transaction"))
+        assert queue._job_table().renew(held | lost) == (held, lost)
+    extended = {job for job, expiry in queue._database.run(expiries) if expiry > before[job]}
+    assert extended == {job for job, _ in held}
+
+
+@pytest.mark.parametrize("server", [ON_MYSQL], indirect=True)
+def test_wait_timeout_is_restored_by_its_number(make, monkeypatch):
+    """Vitess rejects DEFAULT. MariaDB has this timeout too, so it can stand in for MySQL."""
+    make().size()
+    monkeypatch.setattr(mysql_adapter, "_is_mariadb", lambda _connection: False)
+    settings = [*mysql_adapter.SESSION_SETTINGS, "SET SESSION wait_timeout = 1234"]
+    monkeypatch.setattr(mysql_adapter, "SESSION_SETTINGS", settings)
+    queue = make()
+    queue.put_many([1, 2])
+    with queue._database._connected() as connection:
+        assert connection.scalar(text("SELECT @@wait_timeout")) == 1234
