@@ -37,14 +37,15 @@ def main() -> None:
         ca, certificate, key = ours / "ca.pem", ours / "client.pem", ours / "client.key"
 
         print("Server authentication:")
-        with Server("127.0.0.1", tls=TLS(ours / "server.pem", ours / "server.key")) as server:
+        with Server("127.0.0.1", tls=TLS(ours / "server.pem", ours / "server.key", reload=True)) as server:
             address = server.serve(HelloWorld())
             attempt("a client that trusts the CA", address, TLS(authority=ca))
             attempt("one that trusts another CA", address, TLS(authority=theirs / "ca.pem"))
             attempt("one without TLS", address, None)
 
         print("Mutual TLS:")
-        with Server("127.0.0.1", tls=TLS(ours / "server.pem", ours / "server.key", authority=ca)) as server:
+        mutual = TLS(ours / "server.pem", ours / "server.key", authority=ca, reload=True)
+        with Server("127.0.0.1", tls=mutual) as server:
             address = server.serve(HelloWorld())
             attempt("a client with a certificate", address, TLS(certificate, key, ca))
             attempt("one without", address, TLS(authority=ca))

@@ -43,14 +43,17 @@ class ServerTLSOptions:
     authority: Annotated[
         Path | None, _pem_option("Require client certificates signed by this CA, and trust rings signed by it.")
     ] = None
+    reload_tls: Annotated[
+        bool, typer.Option("--reload-tls", help="Use renewed TLS files for new connections, without a restart.")
+    ] = False
 
     def load(self) -> TLS | None:
         """Return the settings, or None if no option is given. Raises `typer.BadParameter` if they are unusable."""
-        if (self.key or self.authority) and not self.certificate:
-            raise typer.BadParameter("--key and --authority require --certificate")
+        if (self.key or self.authority or self.reload_tls) and not self.certificate:
+            raise typer.BadParameter("--key, --authority and --reload-tls require --certificate")
         if not self.certificate:
             return None
-        return _checked(TLS(self.certificate, self.key, self.authority), TLS.for_server)
+        return _checked(TLS(self.certificate, self.key, self.authority, reload=self.reload_tls), TLS.for_server)
 
     def load_for_client(self) -> TLS | None:
         """Like `load`, for a mode in which the command only connects, such as `politics ring --list`."""

@@ -5,6 +5,7 @@ import logging
 import queue
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.parse import urlsplit
 
 import httpx
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from discovery import Registry
 from discovery.errors import BadURL
 from discovery.registry.health import STARTUP_POLL_SECONDS
+from discovery.registry.http_check import HTTPCheck
 from discovery.remote import TLS
 from election.stores.memory import MemoryRegister
 from tests.support.certificates import make_certificates
@@ -124,6 +126,24 @@ def test_https_check_trusts_the_given_authority(registry, tmp_path):
         registry.register("Web", url=f"https://{address}", check="/up")
         assert not reason(registry)
         assert "CERTIFICATE" in reason(registry, "Web")
+
+
+@pytest.mark.parametrize("is_redirected", [False, True])
+def test_https_check_reads_its_authority_again_when_verification_fails(tmp_path, monkeypatch, is_redirected):
+    make_certificates(tmp_path)
+    files = tmp_path / "server.pem", tmp_path / "server.key"
+    context = TLS(*files).for_server()
+    server = HTTPServer((LOOPBACK, 0), Site)
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    with serving(server) as secure, serving(HTTPServer((LOOPBACK, 0), Site)) as plain:
+        url = f"http://{plain}/to?https://{secure}/up" if is_redirected else f"https://{secure}/up"
+        monkeypatch.chdir(tmp_path)
+        check = HTTPCheck(urlsplit(url), DEADLINE, "ca.pem")
+        monkeypatch.chdir(tmp_path.parent)
+        make_certificates(tmp_path)
+        assert check() == "", "a CA that is only staged changes nothing"
+        context.load_cert_chain(*files)
+        assert check() == "", "not even one check fails"
 
 
 def test_only_consecutive_failures_count_and_recovery_is_logged(registry, caplog):

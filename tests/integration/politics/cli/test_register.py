@@ -158,6 +158,19 @@ def test_without_a_command_it_holds_the_name_until_sigterm(ring, client):
     until(lambda: not client.providers())
 
 
+def test_reload_tls_lends_with_renewed_files(tmp_path):
+    make_certificates(tmp_path)
+    certificate, key, authority = (tmp_path / name for name in ("server.pem", "server.key", "ca.pem"))
+    tls = ["--certificate", certificate, "--key", key, "--authority", authority]
+    with RingServer(port=0, host=LOOPBACK, announce=False, tls=TLS(certificate, key, reload=True)) as server:
+        ring = ["--ring", f"{LOOPBACK}:{server.port}", "--interface", LOOPBACK]
+        with running(POLITICS, "register", API, *ring, *tls, "--reload-tls", "--url", "http://192.0.2.1"):
+            until(lambda: len(server.space) == 1)
+            make_certificates(tmp_path)
+            with running(POLITICS, "borrow", API, *ring, *tls, "--", "printenv", "POLITICS_SERVICE") as borrower:
+                assert borrower.result() == (0, "http://192.0.2.1")
+
+
 def test_tls_protects_the_ring_connection_and_loans(tmp_path):
     make_certificates(tmp_path)
     certificate, key, authority = (tmp_path / name for name in ("server.pem", "server.key", "ca.pem"))

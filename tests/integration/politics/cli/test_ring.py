@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from discovery import Registry
-from discovery.remote import Client
+from discovery.remote import TLS, Client
 from discovery.rings import Registration, RingFinger, RingServer
+from tests.support.certificates import make_certificates
 from tests.support.commands import politics
 from tests.support.processes import Process, running
 from tests.support.waiting import DEADLINE, until
@@ -60,6 +61,17 @@ def test_systemd_is_notified(command: list[str], tmp_path: Path) -> None:
             assert [manager.recv(99), manager.recv(99)] == [b"READY=1", b"WATCHDOG=1"]
 
 
+def test_reload_tls_serves_a_renewed_certificate(tmp_path: Path) -> None:
+    make_certificates(tmp_path)
+    tls = ["--certificate", tmp_path / "server.pem", "--key", tmp_path / "server.key", "--reload-tls"]
+    with running(POLITICS, "ring", "--port", "0", "--host", HOST, *tls) as process:
+        port = port_of(process)
+        make_certificates(tmp_path)
+        with Client(tls=TLS(authority=tmp_path / "ca.pem")) as client:
+            ring = RingFinger([HOST], port, client=client).lookup_ring_any(DEADLINE)
+            assert ring.read_all(("anything",)) == []
+
+
 def test_list_groups_services_by_host() -> None:
     with (
         RingServer(port=0, host=HOST, announce=False) as one,
@@ -102,6 +114,7 @@ def test_control_characters_from_clients_are_escaped() -> None:
         (["--port", "0", "--json"], 2, "--list"),
         (["--certificate", "/nowhere.pem"], 2, "nowhere"),
         (["--host", HOST, "--port", "0", "--key", __file__], 2, "--certificate"),
+        (["--host", HOST, "--port", "0", "--reload-tls"], 2, "--certificate"),
         (["--list", "--host", HOST, "--key", __file__], 2, "--certificate"),
     ],
 )
