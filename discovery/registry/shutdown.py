@@ -19,6 +19,8 @@ WITHDRAWAL_DELAY_SECONDS = 0.5
 """How long a draining provider keeps idle connections open. A client that has not seen the withdrawal yet then gets a
 rejection and fails over, instead of losing its connection in the middle of a request."""
 DRAIN_POLL_SECONDS = 0.02
+CLOSING_CALL_SECONDS = 1.0
+"""How long `serve_forever` waits for a served method that has closed the registry. The method may never return."""
 MANY_OPEN_REGISTRIES = 20
 """More than a program needs, and few enough that the warning comes before the file descriptors run out."""
 
@@ -45,6 +47,13 @@ def drain_calls(server: Server, grace: float, is_interrupted: Callable[[], bool]
     aborted = server._other_calls()
     if aborted:
         log.warning("aborting %d running calls after %.1f s (grace=%g)", aborted, uptime() - started, grace)
+
+
+def wait_for_closing_call(server: Server) -> None:
+    """If a served method has closed the registry, give it time to respond before the process exits."""
+    deadline = uptime() + CLOSING_CALL_SECONDS
+    while server._has_closing_call() and uptime() < deadline:
+        time.sleep(DRAIN_POLL_SECONDS)
 
 
 def has_signal(signals: SignalQueue) -> bool:

@@ -11,6 +11,7 @@ import pytest
 
 from discovery import Registry
 from discovery.errors import BadTime, ConnectionLost
+from discovery.registry import shutdown
 from tests.support.processes import python
 from tests.support.waiting import DEADLINE, until
 
@@ -132,6 +133,36 @@ def test_served_async_method_waits_only_for_other_calls(provider, caller, thread
         assert stopping.result(DEADLINE) is True
     finally:
         provider.close()
+
+
+@pytest.mark.parametrize("grace", [None, 0])
+def test_serve_forever_waits_for_the_method_that_closed_it(provider, caller, threads, orders, monkeypatch, grace):
+    def stop():
+        provider.close(grace=grace)
+        return orders.place()
+
+    monkeypatch.setattr(shutdown, "CLOSING_CALL_SECONDS", math.inf)
+    serving = threads.submit(provider.serve_forever)
+    until(lambda: provider._signals)
+    stopping = threads.submit(caller.lookup(provider.register("Stop", stop, shared=True), timeout=DEADLINE))
+    assert orders.running.wait(DEADLINE)
+    provider.close()  # a second `close` spares that caller too
+    with pytest.raises(TimeoutError):
+        serving.result(0.2)
+    orders.release.set()
+    assert stopping.result(DEADLINE) == "placed"
+    serving.result(DEADLINE)
+
+
+def test_serve_forever_returns_although_the_method_that_closed_it_goes_on(provider, caller, threads):
+    def stop():
+        provider.close()
+        serving.result(DEADLINE)
+        return "stopped"
+
+    serving = threads.submit(provider.serve_forever)
+    until(lambda: provider._signals)
+    assert caller.lookup(provider.register("Stop", stop, shared=True), timeout=DEADLINE)() == "stopped"
 
 
 def test_task_that_outlives_its_call_counts_the_next_call_on_that_connection(provider, caller, threads, orders, caplog):
