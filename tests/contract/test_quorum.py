@@ -18,7 +18,7 @@ from election.register import Register, Swap
 from election.stores import idle_connection
 from election.stores.memcached import protocol
 from election.stores.memcached.protocol import gets, parse_items
-from election.stores.quorum import parallel
+from election.stores.quorum import parallel, polls
 from election.stores.quorum import register as quorum
 from election.stores.quorum.cells import Ballot, Snapshot, decode
 from election.stores.quorum.parallel import STRAGGLER_WAIT_SECONDS, end_of_round, key_prefix
@@ -33,6 +33,8 @@ from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, until
 
 Client = quorum.QuorumRegister
+JOBS = [f"job {number}" for number in range(polls.CELLS_PER_COMMAND + 3)]
+"""Enough names for a poll that remembers."""
 
 
 class Cluster:
@@ -257,6 +259,7 @@ def test_every_call_fails_without_a_majority(cluster: Cluster) -> None:
     calls: list[Callable[[], object]] = [
         lambda: register.read("a"),
         lambda: register.versions(["a", "b"]),
+        lambda: register.versions(JOBS),
         lambda: register.swap("a", b"1", version),
         lambda: register.swap("b", b"1", None),
         register.identity,
@@ -272,6 +275,7 @@ def test_every_call_fails_without_a_majority(cluster: Cluster) -> None:
 @pytest.mark.parametrize("delay", [0.0, quorum.REPAIR_TIMEOUT_SECONDS], ids=["prompt", "responses outstanding"])
 def test_idle_disconnects_fail_no_call(delay: float, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idle_connection, "IDLE_CHECK_SECONDS", -1.0)
+    monkeypatch.setattr(quorum, "REPAIR_TIMEOUT_ROUND_TRIPS", 0)
     cluster.allow_stragglers()
     with contextlib.ExitStack() as stack:
         proxies = [stack.enter_context(Proxy(server.port)) for server in cluster.servers]
@@ -394,7 +398,7 @@ def test_overlapping_server_list_is_rejected(cluster: Cluster) -> None:
     with Memcached("-m", "8") as fourth:
         listed = ",".join(server.address for server in [fourth, *cluster.servers[:2]])
         with client(f"quorum+memcached://{listed}") as other:
-            for call in (lambda: other.read("a"), lambda: other.version("a")):
+            for call in (lambda: other.read("a"), lambda: other.version("a"), lambda: other.versions([*JOBS, "a"])):
                 with pytest.raises(StoreUnavailable, match="different server list") as raised:
                     call()
                 assert raised.value.permanent
@@ -680,3 +684,83 @@ def test_full_index_page_drops_the_oldest_names(cluster: Cluster, monkeypatch: p
     for name in ("first", "second", "third"):
         assert register.swap(name, b"", None)
     assert register.names() == ["third"]
+
+
+def test_distant_client_indexes_its_names_and_repairs_a_server(cluster: Cluster) -> None:
+    with contextlib.ExitStack() as stack:
+        proxies = [stack.enter_context(Proxy(server.port)) for server in cluster.servers]
+        for proxy in proxies:
+            proxy.delay = 0.04
+        listed = ",".join(f"127.0.0.1:{proxy.port}" for proxy in proxies)
+        register = stack.enter_context(client(f"quorum+memcached://{listed}"))
+        assert isinstance(register, Client)
+
+        def is_indexed() -> bool:
+            write(register, "a", b"kept")
+            return register.names() == ["a"]
+
+        until(is_indexed, "the name in the index")
+        assert cluster.servers[0].ask("flush_all") == "OK"
+        repair(register, "a")
+
+
+def test_waiting_for_a_frozen_server_does_not_lengthen_repairs(cluster: Cluster) -> None:
+    cluster.freeze(2)
+
+    def has_shortest_limit() -> bool:
+        register = cluster.client("?timeout=0.3")
+        links = register._process.get().links
+        links.round_trip_seconds = DEADLINE
+        register.snapshots("a")  # waits for all three
+        return quorum._repair_limit(links) == quorum.REPAIR_TIMEOUT_SECONDS
+
+    until(has_shortest_limit, "a prompt majority")
+
+
+def create_jobs(register: Client) -> list[Version]:
+    """Create `JOBS` on every server, and return their versions."""
+    versions = register.swap_many([Swap(name, b"idle", None) for name in JOBS])
+    until(lambda: all(in_sync(register, name) for name in JOBS), "servers in sync")
+    return versions
+
+
+def test_poll_evaluates_only_the_cells_that_have_changed(cluster: Cluster) -> None:
+    writer, poller = cluster.client(), cluster.client()
+    versions = create_jobs(writer)
+    *first, missing = poller.versions([*JOBS, "missing"])
+    assert (first, missing) == (versions, None)
+    versions[-1] = write(writer, JOBS[-1], b"changed")
+    second = poller.versions(JOBS)
+    assert second == versions
+    assert [name for name, old, new in zip(JOBS, first, second, strict=True) if old is not new] == JOBS[-1:]
+
+
+@pytest.mark.usefixtures("listed")
+def test_poll_notices_new_cells_although_restarted_servers_reuse_their_cas_ids(cluster: Cluster) -> None:
+    poller = cluster.client()
+    for _ in range(2):
+        versions = create_jobs(cluster.client())
+        assert retry_until_available(lambda: poller.versions(JOBS)) == versions
+        for server in cluster.servers:
+            server.restart()
+    assert retry_until_available(lambda: poller.versions(JOBS)) == [None] * len(JOBS)
+
+
+def test_poll_notices_a_change_while_a_server_is_frozen(cluster: Cluster) -> None:
+    writer, poller = cluster.client(), cluster.client()
+    versions = create_jobs(writer)
+    assert poller.versions(JOBS) == versions
+    cluster.freeze(0)
+    for data in (b"1", b"2"):
+        versions[0] = writer.swap(JOBS[0], data, versions[0])
+        assert poller.versions(JOBS) == versions
+
+
+def test_swap_on_a_polled_version_reads_the_servers_again(cluster: Cluster) -> None:
+    register = cluster.client()
+    create_jobs(register)
+    polled = register.versions(JOBS)[0]
+    assert not any(isinstance(snapshot, Snapshot) for snapshot in polled.snapshots())
+    assert register.swap(JOBS[0], b"first", polled) is not None
+    assert register.swap(JOBS[0], b"second", polled) is None
+    assert read_data(register, JOBS[0]) == b"first"
