@@ -18,6 +18,8 @@ from election.register import Cell, Swap
 from election.stores.postgresql import notifications
 from election.stores.postgresql.register import _GENERATION
 from politics.jobs import Queue
+from politics.ops.doctor.checks import check_store
+from politics.ops.doctor.findings import Level
 from tests.support import warm
 from tests.support.commands import politics
 from tests.support.registers import TIMES, increment, read_error, total, wait_for_cell
@@ -451,3 +453,53 @@ def test_register_recovers_after_a_graceful_restart(postgresql: PostgreSQLServer
     cell = wait_for_cell(register, name)
     assert cell is not None
     assert cell.version[1] == version[1]
+
+
+def doctor_says(level: Level, register: Register) -> str:
+    """Join the texts of the doctor's findings of this level about a store."""
+    return "\n".join(finding.text for finding in check_store(register, True, 10.0, []) if finding.level is level)
+
+
+def test_second_table_is_reported_unless_its_schema_was_asked_for(
+    postgresql: PostgreSQLServer, opened: Opened, database: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def warnings_of(url: str) -> list[str]:
+        caplog.clear()
+        opened(url).identity()
+        return [message for message in caplog.messages if "?schema=" in message]
+
+    shop, batch = f"shop_{database}", f"batch_{database}"
+    for role in (shop, batch):
+        postgresql.sql(f"CREATE ROLE {role} LOGIN; CREATE SCHEMA AUTHORIZATION {role}", database)
+    postgresql.sql("CREATE SCHEMA staging", database)
+    shop_url = postgresql.url_of(database, shop)
+    assert warnings_of(shop_url) == []
+    assert "politics_cells" not in doctor_says(Level.ADVICE, opened(shop_url))
+
+    (warning,) = warnings_of(postgresql.url_of(database, batch))
+    assert shop in warning
+    assert warnings_of(f"{postgresql.url_of(database)}&schema=staging") == []
+    assert warnings_of(shop_url) == []
+    assert f"in {batch}, staging," in doctor_says(Level.ADVICE, opened(shop_url))
+    assert doctor_says(Level.DANGER, opened(shop_url)) == ""
+
+
+def test_doctor_reports_commits_that_wait_for_a_lost_standby(
+    postgresql: PostgreSQLServer, opened: Opened, database: str
+) -> None:
+    url = postgresql.url_of(database)
+    identity = opened(url).identity()
+    postgresql.sql("ALTER SYSTEM SET synchronous_standby_names = 'lost'")
+    postgresql.sql("SELECT pg_reload_conf()")
+    try:
+        until(lambda: postgresql.sql("SHOW synchronous_standby_names") == [("lost",)])
+        assert doctor_says(Level.DANGER, opened(f"{url}&options=-csynchronous_commit%3Dlocal")) == ""
+        impatient = opened(f"{url}&{SHORT_TIMEOUT}")
+        for _ in range(2):
+            until(lambda: "standby" in doctor_says(Level.DANGER, impatient), "the finding")
+    finally:
+        postgresql.sql("ALTER SYSTEM RESET synchronous_standby_names")
+        postgresql.sql("SELECT pg_reload_conf()")
+        until(lambda: postgresql.sql("SHOW synchronous_standby_names") == [("",)])
+    assert doctor_says(Level.DANGER, opened(url)) == ""
+    assert opened(url).identity() == identity

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pymemcache import Client
 
 from election import Candidate, LeasePolicy, look, open_register
 from election.clock import wall_ms
@@ -22,7 +23,7 @@ from politics.ops.doctor.clocks import TimedRead, seconds_until_renewal
 from politics.ops.doctor.findings import Level
 from politics.ops.doctor.memcached import DROP_COUNTERS, ClockTick, MemcachedServer, check_memcached_server
 from politics.ops.doctor.network_probe import measure_network
-from politics.ops.doctor.probe import MAX_COMPARED, read_held_leases
+from politics.ops.doctor.probe import MAX_COMPARED, measure_memcached, read_held_leases
 from tests.support.commands import Result, politics
 from tests.support.overview import leave_locks
 from tests.support.servers.memcached import Memcached
@@ -97,6 +98,30 @@ def test_healthy_and_unreachable_servers_are_reported_separately(
     assert "unreachable" in of_level("danger", findings, "127.0.0.1:1")
     assert of_level("danger", findings, memcached.address) == ""
     assert status == 1
+
+
+def count_our_items(server: Memcached) -> int | None:
+    """Return the doctor's count, once the server's crawler is not busy with its own work."""
+    register = MemcachedRegister(server.host, server.port, DEADLINE)
+    return until(lambda: measure_memcached(register, 0.0, threading.Event()).ours, "a count")
+
+
+def test_items_are_counted_while_they_move_between_lru_lists() -> None:
+    keys = [f"politics:job-{number}" for number in range(500)]
+    with Memcached() as server, contextlib.closing(Client(server.address, default_noreply=False)) as client:
+        client.set("session", b"not ours")
+        for _ in range(15):
+            client.set_many(dict.fromkeys(keys, b"x" * 200))
+            client.get_many(keys)
+            client.get_many(keys)  # the second read makes an item move
+            assert count_our_items(server) == len(keys)
+
+
+@pytest.mark.parametrize(("options", "version"), [((), "1.5.22"), (("-o", "hashpower=25,no_lru_maintainer"), "")])
+def test_items_are_counted_if_the_hash_table_cannot_be_walked(options: tuple[str, ...], version: str) -> None:
+    with Memcached(*options, version=version) as server:
+        server.ask("set politics:job 0 0 1\r\nx")
+        assert count_our_items(server) == 1
 
 
 def test_store_on_loopback_is_advice(own_memcached: Memcached) -> None:
