@@ -29,6 +29,7 @@ RELEASED = (
     "74a5717f",
     "e07a392d",
     "24183e39",
+    "05d0c5b3",
 )
 """The released commits, oldest first."""
 

@@ -44,6 +44,7 @@ RUN = {
     "74a5717f": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "e07a392d": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "24183e39": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "05d0c5b3": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -111,6 +112,7 @@ TEST_PATCHES = {
     "74a5717f": {},
     "e07a392d": {},
     "24183e39": {},
+    "05d0c5b3": {},
 }
 """Replacements that adapt each release's tests to current output."""
 

@@ -1,6 +1,7 @@
 """The data that each release stored, in `tests/released/data`, and what it must still contain."""
 
 import contextlib
+import json
 from pathlib import Path
 
 from election import Candidate, LeasePolicy, look, open_register
@@ -35,3 +36,11 @@ def check_leases(url):
 def check_history(url):
     found = [(run.outcome, run.attempt, run.error, run.host) for run in run_history("retried", store=url)]
     assert found == [("failed", attempt, f"ValueError: no such address {attempt}", "app1") for attempt in (2, 1)]
+
+
+def load_sample(store, release, sample):
+    """Write a sample's cells to the store, and return a client of it."""
+    register = store.link()
+    for key, data in json.loads((DATA / release / f"{sample}.json").read_text()).items():
+        assert register.swap(key, bytes.fromhex(data), None)
+    return register
