@@ -268,7 +268,7 @@ WORKER = """
 import logging, sys
 from politics import TokenWorker
 from election.clock import SystemClock
-logging.disable(logging.WARNING)  # the takeovers are intended
+logging.basicConfig(level=logging.ERROR)  # the takeovers are intended
 class Worker(TokenWorker):
     group, iteration_length = sys.argv[3], 3600
     def perform(self, term):
