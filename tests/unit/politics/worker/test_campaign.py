@@ -18,6 +18,7 @@ from election.record import State
 from election.testing import Fault
 from politics import Group, Retry, ShardWorker, StaticQueueWorker, Term, TokenWorker, run_history
 from politics.runtime import user_code
+from politics.runtime.life_cycle import LifeCycle, is_unfinished
 from politics.runtime.time_limits import Overseer
 from politics.testing import Rehearsal, TwoWorkers, WorkerClock
 from politics.worker.campaign import Announcer, TokenLifeCycle
@@ -285,6 +286,40 @@ def hang_in_eligible(fake_clock, worker, seconds):
     worker.eligible = eligible
     while worker.eligible is eligible:
         fake_clock.advance(0.5)
+
+
+def test_standby_only_warns_of_an_eligible_that_hangs(fake_clock, own_log):
+    worker = ObservedWorker(time_limit=1).begin()
+    hang_in_eligible(fake_clock, worker, 100)
+    fake_clock.advance(11)
+    assert "in eligible: SystemClock().wait" in own_log.text
+    assert not is_unfinished(worker._politics_life_cycle), "an exit would end the application's child processes"
+    fake_clock.advance(95)
+    assert worker.is_leader
+    assert max(record.levelno for record in own_log.records) == logging.WARNING
+
+
+@pytest.mark.parametrize("sticky", [False, True])
+def test_slow_eligible_is_reported_again_only_if_it_takes_twice_as_long(fake_clock, own_log, sticky):
+    worker = ObservedWorker(sticky=sticky).begin()
+    fake_clock.advance(5)
+    for seconds, warns in [(9, False), (15, True), (1, False), (29, False), (31, True), (31, False)]:
+        own_log.clear()
+        hang_in_eligible(fake_clock, worker, seconds)
+        fake_clock.advance(seconds + 1)
+        assert ("eligible has been running" in own_log.text) == warns, seconds
+
+
+def test_standby_outlasts_a_shortage_of_threads(fake_clock, monkeypatch):
+    worker = ObservedWorker()
+    worker.is_eligible = False
+    with monkeypatch.context() as shortage:
+        shortage.setattr(LifeCycle, "_add_thread", Mock(side_effect=RuntimeError("can't start new thread")))
+        worker.begin()
+        fake_clock.advance(2)
+    worker.is_eligible = True
+    fake_clock.advance(2)
+    assert worker.iterations == [1]
 
 
 def test_leader_warns_of_an_eligible_that_hangs_and_keeps_the_lease_without_a_limit(fake_clock, own_log):
