@@ -29,6 +29,8 @@ class Member:
     announce: bool = True
     _politics_life_cycle: Any = None
     _politics_register: Register
+    _politics_given_options: frozenset[str] = frozenset()
+    """The keyword arguments that have reached our constructor."""
 
     def peers(self) -> tuple[Peer, ...]:
         """Return the last known state of the group's other members. These are hints, not authoritative.
@@ -108,6 +110,7 @@ def set_options(worker: Member, options: Mapping[str, Any], known: type) -> set[
         worker.servers = worker.store = None
     for name, value in given.items():
         setattr(worker, name, value)
+    worker._politics_given_options = frozenset(given)
     return set(given)
 
 

@@ -1,0 +1,65 @@
+"""Finds the options of `politics run` that a worker's own constructor has accepted, but not passed on."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from election import BadPolicy, BadStoreURL
+from election.durations import total_seconds
+from election.origins import origin_of
+from politics import ShardWorker
+from politics.runtime.daemon import store_of
+from politics.settings import choose_store
+from politics.worker.token_worker import GroupWorker
+
+_Worker = GroupWorker[Any] | ShardWorker
+_STORE_OPTIONS = frozenset({"store", "servers"})
+
+
+def dropped_options(worker: _Worker, options: Mapping[str, Any]) -> list[str]:
+    """Return the `options` that did not reach a new worker's base class, unless the worker uses their value anyway."""
+    if worker._settings_in_use is None:  # it has not called `super().__init__()`, which its start reports
+        return []
+    passed_on = worker._politics_given_options
+    if passed_on & _STORE_OPTIONS:  # the constructor may have turned one into the other
+        passed_on |= _STORE_OPTIONS
+    return [name for name, value in options.items() if name not in passed_on and not _is_in_use(worker, name, value)]
+
+
+def _is_in_use(worker: _Worker, name: str, value: Any) -> bool:
+    """Return whether a worker's setting has this value, in any spelling."""
+    try:
+        if name in _STORE_OPTIONS:
+            return _uses_store(worker, name, value)
+        return not _was_assigned_too_late(worker, name) and _as_option(worker, name) == value
+    except (BadPolicy, BadStoreURL):  # an invalid value is not in use
+        return False
+
+
+def _uses_store(worker: _Worker, name: str, value: str) -> bool:
+    url = choose_store(**{name: value})
+    if url == origin_of(store_of(worker)).url:
+        return True
+    # Opening a store may have normalized its URL.
+    return not _was_assigned_too_late(worker, name) and url == choose_store(worker.store, worker.servers)
+
+
+def _was_assigned_too_late(worker: _Worker, name: str) -> bool:
+    """`Daemon` removes such a setting from `_settings_in_use`."""
+    return name not in (worker._settings_in_use or ())
+
+
+def _as_option(worker: _Worker, name: str) -> object:
+    """Return a setting in the form that its option has after parsing."""
+    match name, getattr(worker, name):
+        case "time_limit", _:
+            return worker._effective_time_limit
+        case "iteration_length" | "lease_ttl" | "grace", duration:
+            return total_seconds(duration, name)
+        case "timezone", zone:
+            return str(zone)
+        case "schedule", [expression]:
+            return expression
+        case "schedule", [*expressions]:
+            return expressions
+        case _:
+            return getattr(worker, name)

@@ -1,0 +1,83 @@
+"""`politics run` names the flags that a worker's constructor does not pass on."""
+
+import re
+from datetime import timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from election import open_register
+from politics import Retry, ShardWorker, StaticQueueWorker, TokenWorker
+from politics.cli.run import _make
+from politics.worker.options import CLI_OPTIONS
+
+URL = "memcached://user:secret@localhost:1"
+
+
+@pytest.fixture
+def flags_named(own_log):
+    """Create a worker as `politics run` does, and return the flags in the log."""
+
+    def create(options, base=TokenWorker, *, passes=(), before=(), after=()):
+        class Mailer(base):
+            group = "mailer"
+
+            def __init__(self, **_options):
+                vars(self).update(before)
+                super().__init__(**dict(passes))
+                for name, value in dict(after).items():
+                    setattr(self, name, value)
+
+        _make(Mailer, "mailer.py", options)
+        assert "secret" not in own_log.text
+        return re.findall(r"--[\w-]+", own_log.text)
+
+    return create
+
+
+@pytest.mark.parametrize(
+    ("base", "size"), [(TokenWorker, {}), (StaticQueueWorker, {"buckets": 1}), (ShardWorker, {"shards": 1})]
+)
+def test_each_dropped_flag_is_named_once(flags_named, base, size):
+    options = {"store": URL, "lease_ttl": 5.0, "grace": 3.0, "group": "mailer"}
+    assert flags_named(options, base, passes={"grace": 3.0, **size}) == ["--store", "--lease-ttl"]
+
+
+@pytest.mark.parametrize(("name", "value"), [("retries", 2), ("backoff", 7.0), ("store", "secret"), ("servers", "a@b")])
+def test_flag_is_named_as_given_even_if_its_value_is_invalid(flags_named, name, value):
+    assert flags_named({name: value}) == [f"--{name}"]
+
+
+@pytest.mark.parametrize("options", [{"store": URL}, {"servers": "localhost:1"}])
+def test_changed_value_counts_as_passed_on(flags_named, options):
+    assert not flags_named(options, passes={"store": f"{URL}?prefix=staging"})
+
+
+@pytest.mark.parametrize(
+    ("options", "settings"),
+    [
+        ({name: getattr(TokenWorker, name) for name in CLI_OPTIONS if name != "group"}, {}),
+        ({"store": f"{URL} "}, {"store": f"{URL} "}),
+        ({"store": URL}, {"store": open_register(URL)}),
+        ({"servers": "localhost:1,localhost:2"}, {"servers": ["localhost:1", "localhost:2"]}),
+        ({"lease_ttl": 60.0, "time_limit": 300.0}, {"lease_ttl": timedelta(minutes=1), "time_limit": "5m"}),
+        (
+            {"schedule": "@daily", "timezone": "Asia/Tokyo"},
+            {"schedule": ["@daily"], "timezone": ZoneInfo("Asia/Tokyo")},
+        ),
+        ({"schedule": ["@daily", "@start"]}, {"schedule": ("@daily", "@start")}),
+        ({"retries": 2}, {"on_error": Retry(retries=2)}),
+    ],
+)
+def test_value_that_the_worker_uses_anyway_is_not_named(flags_named, options, settings):
+    assert not flags_named(options, before=settings)
+
+
+def test_store_that_the_environment_names_too_is_not_named(flags_named, monkeypatch):
+    monkeypatch.setenv("POLITICS_STORE", URL)
+    assert not flags_named({"store": URL})
+
+
+def test_assignment_after_the_constructor_counts_only_if_it_has_an_effect(flags_named):
+    options = {"store": URL, "lease_ttl": 5.0, "sticky": True}
+    assert flags_named(options, after=options) == ["--store", "--lease-ttl"]
