@@ -15,7 +15,7 @@ log = guarded_logger("discovery")
 ContextSource = Callable[[], ssl.SSLContext]
 
 
-class TLSFiles:
+class ReloadedFiles:
     """A set of PEM files, and the last context that each loader has made from them. Thread-safe.
 
     Args:
