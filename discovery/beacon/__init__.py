@@ -275,6 +275,10 @@ class Beacon:
         state = "on" if self._engine else "off"
         return f"<Beacon on {where}, {state}>"
 
+    def _requery(self) -> None:
+        """Ask for all announcements instead of waiting for their heartbeats, unless the network is large."""
+        self._on_loop(lambda engine: engine.query_if_small())
+
     def _requery_while(self, is_waiting: Callable[[], bool]) -> None:
         """Call this after `browse` to recover from lost replies. `is_waiting` runs on the beacon's thread."""
         self._on_loop(lambda engine: engine.requery_while(is_waiting))

@@ -400,6 +400,11 @@ class Engine:
             self.query_all()
             self.requery_while(lambda: bool(self.cache.watchers))
 
+    def query_if_small(self) -> None:
+        """Query unless the network is so large that the replies would flood it."""
+        if len(self.cache.known) < LARGE_NETWORK_ANNOUNCEMENTS:
+            self.query_all()
+
     def requery_while(self, is_waiting: Callable[[], bool]) -> None:
         """Follow a first query with a few more, whenever `is_waiting()` in the next seconds, on a small network.
 

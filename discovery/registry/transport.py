@@ -71,6 +71,9 @@ class OfferTransport(Protocol):
     def suspect(self, name: str) -> None:
         """Evict an announcement after a failed call, until it proves to be alive."""
 
+    def restore(self, names: set[str]) -> None:
+        """Undo `suspect`, because the provider has responded: deliver those that still exist again. It may block."""
+
     def close(self) -> None:
         """Withdraw everything, and stop."""
 
@@ -137,6 +140,9 @@ class MulticastTransport:
 
     def suspect(self, name: str) -> None:
         self._beacon.suspect(name)
+
+    def restore(self, names: set[str]) -> None:
+        self._beacon._requery()
 
     def close(self) -> None:
         self._beacon.close()

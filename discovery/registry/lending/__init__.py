@@ -9,6 +9,7 @@
 | `lender` | owner | the methods that borrowers call |
 | `waiter` | borrower | queues at every owner and takes the first device |
 | `borrowing` | borrower | starts waiters, returns lost loans and queries owners |
+| `loan_client` | borrower | makes the calls of one loan |
 | `own_loans` | borrower | notices a wait for a device that the borrower holds itself |
 | `failed_calls` | borrower | turns the error of a call on a lost loan into `LoanLost` |
 

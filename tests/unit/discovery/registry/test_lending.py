@@ -8,7 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from discovery.registry.lending.journal import Journal, boot_id
-from discovery.registry.lending.rules import LoanRecord, give_up_at, guaranteed_until, held_until, next_borrower
+from discovery.registry.lending.rules import (
+    LoanRecord,
+    answer_timeout,
+    give_up_at,
+    guaranteed_until,
+    held_until,
+    next_borrower,
+)
 from election.clock import uptime
 
 seconds = st.floats(0, 10_000)
@@ -72,3 +79,8 @@ def test_unwritable_journal_logs_the_fix(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("discovery.registry.lending.journal._directory", lambda: tmp_path / "file" / "loans")
     Journal("Phone", loopback=False).create("loan", LoanRecord(1, 1, ""))
     assert "XDG_STATE_HOME" in caplog.text
+
+
+@pytest.mark.parametrize(("timeout", "expected"), [(0, 15), (0.1, 2), (7, 7), (60, 15), (inf, 15)])
+def test_timeout_limits_each_answer(timeout, expected):
+    assert answer_timeout(timeout, longest=15) == expected

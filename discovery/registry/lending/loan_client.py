@@ -1,0 +1,65 @@
+"""The client behind a borrowed object's proxy, and behind the proxies that its methods return."""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from math import inf
+from typing import Any
+
+from discovery.registry.hangs import HangMonitor, HangWatch
+from discovery.remote.address import Address
+from discovery.remote.client import Call, Client
+from election.durations import Duration
+
+
+class LoanClient(Client):
+    """Makes the calls of one loan, and ends them if the owner hangs. Thread-safe.
+
+    A method that returns `self` sends the object's public address, which refuses calls during a loan. This client
+    calls the loan's address instead. The proxy keeps the public one, so passing it on does not share the loan.
+
+    Args:
+        client: the registry's client, whose settings and connections this one shares.
+        hangs: the registry's monitor.
+        address: the loan's address.
+        public_id: the object's ID outside the loan.
+    """
+
+    def __init__(self, client: Client, hangs: HangMonitor, address: Address, public_id: str) -> None:
+        vars(self).update(vars(client))
+        self._codec = self._make_codec()  # so that received proxies use this client
+        self._hangs = hangs
+        self._address = address
+        self._public_id = public_id
+        self._is_returned = False
+        self._expires = inf  # until the renewals end
+        watch = HangWatch((address.host, address.port), suspect_from=lambda: self._expires)
+        self._receive = partial(hangs.receive, watch)
+
+    def call(
+        self,
+        address: Address,
+        method: str,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        within: Duration | None = None,
+    ) -> Any:
+        """See `Client.call`."""
+        if address.object_id == self._public_id and not self._is_returned:
+            address = self._address
+        if address != self._address:  # such as an instance, which outlives the loan
+            return super().call(address, method, args, kwargs, within)
+        call = Call(self, address, method, args, kwargs, within=within)
+        call._receive = self._receive
+        result = call.result()
+        if call.held:
+            call.confirm()
+        return result
+
+    def note_expiry(self, expires: float) -> None:
+        """Record when the loan expires, now that it is no longer renewed."""
+        self._expires = expires
+        self._hangs.review()
+
+    def note_return(self) -> None:
+        """Record that the loan's block has ended."""
+        self._is_returned = True
