@@ -101,6 +101,14 @@ def probes(monkeypatch):
     return record_results(monkeypatch, hangs, "responds")
 
 
+def test_borrower_gives_up_on_an_owner_that_hangs_but_is_still_announced(start_lab):
+    lab = start_lab(heartbeat=60)
+    lab.borrow(DEADLINE)  # leaves an idle connection
+    suspend(lab.owner.popen)
+    with pytest.raises(ConnectionLost):
+        lab.threads.submit(lab.borrow, 0.5).result(SOON)
+
+
 @pytest.mark.parametrize("step", ["wait", "renew"])
 def test_borrower_gives_up_on_a_late_answer_and_the_device_returns_to_the_pool(start_lab, step):
     lab = start_lab()
