@@ -7,6 +7,7 @@ import socket
 import socketserver
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -107,14 +108,18 @@ def count_our_items(server: Memcached) -> int | None:
 
 
 def test_items_are_counted_while_they_move_between_lru_lists() -> None:
-    keys = [f"politics:job-{number}" for number in range(500)]
-    with Memcached() as server, contextlib.closing(Client(server.address, default_noreply=False)) as client:
-        client.set("session", b"not ours")
-        for _ in range(15):
-            client.set_many(dict.fromkeys(keys, b"x" * 200))
-            client.get_many(keys)
-            client.get_many(keys)  # the second read makes an item move
-            assert count_our_items(server) == len(keys)
+    keys = [f"politics:job-{number}" for number in range(4000)]
+    with (
+        Memcached("-o", "hashpower=13,lru_crawler_sleep=30000") as server,  # items move while the crawler sleeps
+        contextlib.closing(Client(server.address, default_noreply=False)) as client,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        client.set_many(dict.fromkeys([*keys, "not-ours"], b"x"))
+        for _ in range(3):
+            count = pool.submit(count_our_items, server)
+            while not count.done():
+                client.get_many(keys)  # reading an item makes it move
+            assert count.result() == len(keys)
 
 
 @pytest.mark.parametrize(("options", "version"), [((), "1.5.22"), (("-o", "hashpower=25,no_lru_maintainer"), "")])
