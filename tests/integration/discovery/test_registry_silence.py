@@ -211,3 +211,24 @@ def test_dead_provider_stays_out_although_another_server_has_its_port(transports
         waiting = lab.threads.submit(WAITS["lookup"], lab)
         until(lambda: len(rechecks) > 2)
         assert not waiting.done()
+
+
+FORKED_CLIENT = """
+import json, os, sys
+from discovery import Registry
+from discovery.remote import address_of
+registry = Registry(interfaces=["127.0.0.1"], **json.loads(sys.argv[2]))
+if os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+phone = registry.lookup(sys.argv[1], timeout=sys.argv[3])
+registry._finder.lost(address_of(phone))  # as after a failed connection
+assert not registry.providers(sys.argv[1])
+registry.lookup(sys.argv[1], timeout=sys.argv[3])
+"""
+
+
+def test_forked_child_finds_an_evicted_provider_too(transports, start_lab):
+    lab = start_lab(**transports["store"])
+    with python(FORKED_CLIENT, lab.url, json.dumps(transports["store"]), f"{SOON}s") as client:
+        status, output = client.result()
+    assert status == 0, output
