@@ -7,6 +7,7 @@ from election import BadPolicy, Register
 from election.clock import wall_ms
 from election.durations import Duration, to_seconds
 from election.record import check_name
+from election.request_queue import call_with_deadline, queue_deadline
 from election.stores.default_store import choose_store, open_shared_store
 from politics.ops.canceled_run import CanceledRun
 from politics.ops.overview.control import send_cancel, send_trigger
@@ -87,11 +88,12 @@ class Group:
         """
         seconds = to_seconds(wait, "wait", infinite=True)
         register = self._open_store()
-        run = CanceledRun(register, self.name, send_cancel(register, self.name))
+        deadline = queue_deadline(seconds)
+        run = CanceledRun(register, self.name, call_with_deadline(deadline, send_cancel, register, self.name))
         if seconds is None:
             return run.was_asked
         if run.exists:
-            run.wait(seconds)
+            call_with_deadline(queue_deadline(seconds), run.wait, seconds)
         return run.exists
 
     def history(self) -> list[RunRecord]:
