@@ -109,9 +109,14 @@ class MemcachedStores(Memcached):
         self._others = [Memcached(*options, version=version) for _ in range(2 * size - 1)]
 
     @property
+    def members(self) -> list[Memcached]:
+        """The servers of the first store."""
+        return [self, *self._others[: self._size - 1]]
+
+    @property
     def url(self) -> str:
         """The URL of the first store."""
-        return self._url_of([self, *self._others[: self._size - 1]])
+        return self._url_of(self.members)
 
     @property
     def other_url(self) -> str:

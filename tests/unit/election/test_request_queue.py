@@ -1,0 +1,131 @@
+"""Who leaves the queue at a store's connection, and who stays. `tests/contract/test_timeouts.py` covers each store."""
+
+import contextlib
+import contextvars
+import math
+from concurrent.futures import ThreadPoolExecutor, wait
+
+import pytest
+
+from election import Lock, ReadWriteLock, StoreUnavailable, open_register, request_queue
+from election.locks.shared_lease import writer_lease_name
+from election.request_queue import RequestQueue, call_with_deadline
+from tests.support.waiting import DEADLINE, until
+
+PASSED = 0.0
+"""A deadline in the past."""
+
+
+@pytest.fixture
+def pool(monkeypatch):
+    monkeypatch.setattr(request_queue, "CHECK_INTERVAL_SECONDS", 0.001)
+    monkeypatch.setattr(request_queue, "MIN_QUEUE_SECONDS", 0.0)
+    with ThreadPoolExecutor(2) as pool:
+        yield pool
+
+
+@pytest.fixture
+def store(tmp_path):
+    with contextlib.closing(open_register(f"sqlite:///{tmp_path}/store.db")) as register:
+        yield register
+
+
+def request(queue):
+    with queue, queue.outcomes:
+        return "sent"
+
+
+def leaves_after_a_failure(queue, waiter):
+    queue.outcomes.record_failure("no response")
+    return bool(wait([waiter], timeout=0.02).done)
+
+
+def stays_through_failures(queue, waiter, failures=5):
+    return not any(leaves_after_a_failure(queue, waiter) for _ in range(failures))
+
+
+def test_overdue_caller_leaves_without_waiting_for_its_turn(pool):
+    queue = RequestQueue()
+    with queue:
+        waiter = pool.submit(call_with_deadline, PASSED, request, queue)
+        until(lambda: leaves_after_a_failure(queue, waiter))
+        assert queue.lock.locked()
+    with pytest.raises(StoreUnavailable, match="no response"):
+        waiter.result()
+    assert call_with_deadline(PASSED, request, queue) == "sent"
+
+
+@pytest.mark.parametrize("deadline", [math.inf, 1e9, 1e300])
+def test_caller_stays_until_its_deadline(pool, deadline):
+    queue = RequestQueue()
+    with queue:
+        waiter = pool.submit(call_with_deadline, deadline, request, queue)
+        assert stays_through_failures(queue, waiter)
+    assert waiter.result(DEADLINE) == "sent"
+
+
+def test_single_failures_are_no_outage(pool):
+    queue = RequestQueue()
+    with queue:
+        waiter = pool.submit(call_with_deadline, PASSED, request, queue)
+        for _ in range(3):
+            queue.outcomes.record_success()
+            assert not leaves_after_a_failure(queue, waiter)
+    assert waiter.result(DEADLINE) == "sent"
+
+
+def test_earlier_outage_does_not_count(pool):
+    queue = RequestQueue()
+    with queue:
+        for _ in range(3):
+            queue.outcomes.record_failure("no response")
+        waiter = pool.submit(call_with_deadline, PASSED, request, queue)
+        assert not wait([waiter], timeout=0.05).done
+    assert waiter.result(DEADLINE) == "sent"
+
+
+def test_thread_that_inherits_the_context_has_no_deadline(pool):
+    queue = RequestQueue()
+    context = call_with_deadline(PASSED, contextvars.copy_context)
+    with queue:
+        waiter = pool.submit(context.run, request, queue)
+        assert stays_through_failures(queue, waiter)
+    assert waiter.result(DEADLINE) == "sent"
+
+
+def test_release_during_an_overdue_acquisition_is_sent(pool, store):
+    lock = Lock("report", store=store, ttl=600)
+    term = lock.acquire()
+    queue = store._holder.get().queue
+    with queue:
+        release = pool.submit(call_with_deadline, PASSED, term.resign)
+        assert stays_through_failures(queue, release)
+    assert release.result(DEADLINE)
+    assert not lock.locked()
+
+
+@pytest.mark.slow
+@pytest.mark.real_time(reason="the store must stall before the writer's timeout has passed")
+def test_waiting_writer_gives_up_first_and_releases_its_turn_later(pool, store):
+    lock = ReadWriteLock("report", store=store, ttl=600)
+    turn = Lock(writer_lease_name("report"), store=store, ttl=600)
+    queue = store._holder.get().queue
+    with lock.read:
+        writer = pool.submit(lock.write.acquire, 3)
+        until(turn.locked)
+        with queue:
+            until(lambda: leaves_after_a_failure(queue, writer))
+        assert isinstance(writer.exception(), StoreUnavailable)
+        until(lambda: not turn.locked())
+
+
+def test_all_threads_get_their_free_locks_on_a_slow_store(pool, store):
+    def take(number):
+        with Lock(f"order-{number}", store=store, ttl=600, timeout=0) as term:
+            return term.valid
+
+    with ThreadPoolExecutor(40) as threads:
+        with store._holder.get().queue:
+            waiters = [threads.submit(take, number) for number in range(40)]
+            assert not wait(waiters, timeout=0.1).done
+        assert all(waiter.result(DEADLINE) for waiter in waiters)
