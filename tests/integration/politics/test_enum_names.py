@@ -2,13 +2,15 @@
 
 import contextlib
 import enum
+import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from election import open_register
-from politics import Lock, Registry, Scheduler, Semaphore, ShardWorker, TokenWorker
-from tests.support.waiting import until
+from politics import Lock, ReadWriteLock, Registry, Scheduler, Semaphore, ShardWorker, TokenWorker, feed, items
+from tests.support.waiting import DEADLINE, until
 
 
 class Mailer(TokenWorker):
@@ -58,6 +60,18 @@ def use_semaphore(name, store):
     Semaphore(name, 2, store=store).acquire().resign()
 
 
+def use_reader(name, store):
+    ReadWriteLock(name, store=store).read.acquire().resign()
+
+
+def use_waiting_writer(name, store):
+    lock = ReadWriteLock(name, store=store)
+    with ThreadPoolExecutor() as threads, lock.read:
+        writing = threads.submit(lock.write.acquire, DEADLINE)
+        until(lambda: len(stored_names(store)) > 1)
+    writing.result().resign()
+
+
 def use_worker(name, store):
     run_until(Mailer(group=name, store=store, announce=False), lambda: stored_names(store))
 
@@ -68,8 +82,9 @@ def use_shards(name, store):
 
 def use_scheduler(name, store, job="report"):
     scheduler = Scheduler(name, store=store, announce=False)
-    scheduler.every(1, name=job)(lambda: None)
-    run_until(scheduler, lambda: stored_names(store))
+    has_run = threading.Event()
+    scheduler.every(1, name=job)(has_run.set)
+    run_until(scheduler, has_run.is_set)
 
 
 def use_job(name, store):
@@ -82,6 +97,8 @@ def use_job(name, store):
         (use_lock, "", False),
         (use_lock, "?prefix=staging", True),
         (use_semaphore, "", True),
+        (use_reader, "", False),
+        (use_waiting_writer, "", True),
         (use_worker, "", False),
         (use_worker, "?prefix=staging", True),
         (use_shards, "", True),
@@ -93,6 +110,24 @@ def test_warning_matches_what_is_stored(use, options, is_formatted, names, store
     use(names.STOCK, store + options)
     assert any(f"{names.STOCK}" in name for name in stored_names(store + options)) == is_formatted
     assert len(warnings_in(caplog)) == int(is_formatted)
+
+
+@pytest.mark.parametrize("failures", [0, 1])
+def test_feed_is_reported_once_it_stores_a_failed_item(failures, names, store, caplog):
+    with feed(names.STOCK, ["order"], store=store) as batch:
+        work = items(batch)
+        for attempt, _ in enumerate(work):
+            with work:
+                if attempt < failures:
+                    raise OSError("out of stock")
+    assert len(warnings_in(caplog)) == failures
+
+
+@pytest.mark.parametrize("uses_mdns", [True, False])
+def test_service_name_is_reported_only_over_mdns(uses_mdns, names, store, caplog):
+    with Registry(uuid.uuid4().hex, store=None if uses_mdns else store) as registry:
+        registry.register(names.STOCK, url="http://localhost:8000")
+    assert len(warnings_in(caplog)) == int(uses_mdns)
 
 
 def test_each_class_is_reported_once(names, store, caplog):
