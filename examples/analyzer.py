@@ -48,6 +48,7 @@ class Analyzer(StaticQueueWorker):
 def main() -> None:
     """Analyze until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Analyze customers, each bucket on one worker.")
+    parser.add_argument("--servers", metavar="HOST:PORT", nargs="+", help="the memcached servers (127.0.0.1:11211)")
     parser.add_argument("--store", metavar="URL", help="another store, such as sqlite:///leases.db")
     options = vars(parser.parse_args())
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")

@@ -67,6 +67,13 @@ def test_pork_spending_runs_as_a_script_and_stops_gracefully(tmp_path: Path, old
         assert program.stop() == 0
 
 
+@pytest.mark.parametrize("script", [PORK, ANALYZER], ids=["pork", "analyzer"])
+def test_scripts_pass_servers_to_their_worker(script: Path, old_store: str) -> None:
+    command = [sys.executable, script, "--servers", "localhost:11211", "--store", old_store]
+    done = warm.run(command, capture_output=True, text=True, timeout=DEADLINE)
+    assert "BadStoreURL" in done.stderr, "a worker takes only one of the two"
+
+
 def test_pork_spending_defaults_to_the_local_memcached() -> None:
     worker = load(PORK).PorkSpendingTokenWorker
     assert (worker.group, worker.iteration_length) == ("pork_spending_token_worker", 10)
