@@ -1,6 +1,7 @@
 """The server ends a transaction in which this process stalls, and the process carries on."""
 
 import contextlib
+import ctypes
 import logging
 import uuid
 from types import SimpleNamespace
@@ -276,3 +277,29 @@ def test_wait_timeout_is_restored_by_its_number(make, monkeypatch):
     queue.put_many([1, 2])
     with queue._database._connected() as connection:
         assert connection.scalar(text("SELECT @@wait_timeout")) == 1234
+
+
+@pytest.mark.parametrize("server", [ON_MYSQL], indirect=True)
+def test_probe_does_not_count_a_long_c_call(make, monkeypatch):
+    """A process with such calls could not replace the connection, because the server limits the time of a login."""
+    database = make()._database
+    is_read_only = mysql_adapter._is_read_only
+
+    def query_after_c_call(driver):
+        ctypes.PyDLL(None).sleep(SHORT_TIMEOUT_SECONDS)  # PyDLL keeps the GIL
+        return is_read_only(driver)
+
+    with database._connected() as connection, monkeypatch.context() as patch:
+        patch.setattr(mysql_adapter, "_is_read_only", query_after_c_call)
+        database._connections._probe(connection.connection.driver_connection, SHORT_TIMEOUT_SECONDS - 0.5)
+        assert connection.scalar(text("SELECT 1")) == 1
+
+
+@pytest.mark.parametrize("server", [ON_MYSQL], indirect=True)
+def test_probe_has_its_own_timeout(make, monkeypatch):
+    """It relies on a private attribute of PyMySQL. Without that, this query would succeed."""
+    database = make()._database
+    monkeypatch.setattr(mysql_adapter, "READ_ONLY_FLAGS", "SLEEP(10)")
+    server = database._connections
+    with pytest.raises(server.errors, match="timed out"), server.use() as connection:
+        server._probe(connection.connection.driver_connection, 0.1)
