@@ -6,27 +6,30 @@ from math import inf
 from typing import Any
 
 from discovery.registry.hangs import HangMonitor, HangWatch
+from discovery.remote import objects
 from discovery.remote.address import Address
 from discovery.remote.client import Call, Client
+from discovery.remote.encoding import Codec
+from discovery.remote.proxy import Proxy
 from election.durations import Duration
 
 
-class LoanClient(Client):
+class LoanClient:
     """Makes the calls of one loan, and ends them if the owner hangs. Thread-safe.
 
     A method that returns `self` sends the object's public address, which refuses calls during a loan. This client
     calls the loan's address instead. The proxy keeps the public one, so passing it on does not share the loan.
 
     Args:
-        client: the registry's client, whose settings and connections this one shares.
+        client: the registry's client, which has the settings and connections.
         hangs: the registry's monitor.
         address: the loan's address.
         public_id: the object's ID outside the loan.
     """
 
     def __init__(self, client: Client, hangs: HangMonitor, address: Address, public_id: str) -> None:
-        vars(self).update(vars(client))
-        self._codec = self._make_codec()  # so that received proxies use this client
+        self._client = client
+        self._codec = Codec(client.refer, self._resolve, drops_unknown_fields=True)
         self._hangs = hangs
         self._address = address
         self._public_id = public_id
@@ -46,10 +49,10 @@ class LoanClient(Client):
         """See `Client.call`."""
         if address.object_id == self._public_id and not self._is_returned:
             address = self._address
-        if address != self._address:  # such as an instance, which outlives the loan
-            return super().call(address, method, args, kwargs, within)
-        call = Call(self, address, method, args, kwargs, within=within)
-        call._receive = self._receive
+        call = Call(self._client, address, method, args, kwargs, within=within)
+        call._codec = self._codec
+        if address == self._address:  # any other object, such as an instance, outlives the loan
+            call._receive = self._receive
         result = call.result()
         if call.held:
             call.confirm()
@@ -63,3 +66,9 @@ class LoanClient(Client):
     def note_return(self) -> None:
         """Record that the loan's block has ended."""
         self._is_returned = True
+
+    def _resolve(self, text: str) -> Any:
+        """Like `Client.resolve`, but a proxy uses this client."""
+        address = Address.parse(text)
+        local = objects.found_at(address)
+        return Proxy(self, address) if local is None else local
