@@ -131,5 +131,7 @@ class HangMonitor:
 
     def _abort(self, watch: HangWatch) -> None:
         for connection, other in self._waits.copy().items():
-            if other is watch and self._waits.pop(connection, None):
+            # A large response can crowd out the probes on a slow link. If it stops, the stall timeout ends the wait.
+            is_arriving = connection.protocol.partial
+            if other is watch and not is_arriving and self._waits.pop(connection, None) is not None:
                 connection.abort()

@@ -4,16 +4,21 @@ import asyncio
 import json
 import secrets
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from math import inf
 
 import pytest
 
 from discovery import Registry, RingServer
 from discovery.errors import ConnectionLost, LoanLost, ServiceNotFound
 from discovery.registry import hangs, recheck
-from discovery.remote import Server, address_of, within
+from discovery.registry.lending import waiter
+from discovery.remote import Client, Server, address_of, within
+from discovery.remote.framing import MessageSocket
+from discovery.remote.protocol import MAX_MESSAGE, Kind, Protocol, Role
 from tests.support.processes import python, suspend
 from tests.support.waiting import DEADLINE, SOON, until
 
@@ -49,7 +54,7 @@ registry.serve_forever()
 
 
 class Lab:
-    """An owner in another process, and a client that knows its phone but has no connection to it."""
+    """An owner in another process, and a client that knows its phone."""
 
     def __init__(self, stack, **options):
         app = f"app{secrets.token_hex(6)}"
@@ -60,12 +65,15 @@ class Lab:
         self.url = self.owner.line("distributed://")
         self.phone = self.registry.lookup(self.url, timeout=DEADLINE)
         self.rig = within(self.registry.lookup(f"distributed://{app}/Rig", timeout=DEADLINE), DEADLINE).new()
-        self.registry._client.close()
 
     def fail_a_connection(self):
-        with pytest.raises(ConnectionLost):
-            within(self.phone, 0.1).flash()
-        assert not self.registry.providers(self.url)
+        def is_evicted():
+            self.registry._client.close()
+            with pytest.raises(ConnectionLost):
+                within(self.phone, 0.1).flash()
+            return not self.registry.providers(self.url)
+
+        until(is_evicted)  # an announcement that was under way can bring it back
 
     def borrow(self, timeout):
         with self.registry.borrow(self.url, ttl=3600, timeout=timeout):
@@ -110,7 +118,8 @@ def test_borrower_gives_up_on_an_owner_that_hangs_but_is_still_announced(start_l
 
 
 @pytest.mark.parametrize("step", ["wait", "renew"])
-def test_borrower_gives_up_on_a_late_answer_and_the_device_returns_to_the_pool(start_lab, step):
+def test_borrower_gives_up_on_a_late_answer_and_the_device_returns_to_the_pool(start_lab, monkeypatch, step):
+    monkeypatch.setattr(waiter, "CONFIRM_TIMEOUT_SECONDS", DEADLINE)
     lab = start_lab()
     lab.rig.delay_answer_of(step)
     with pytest.raises((ConnectionLost, ServiceNotFound)):
@@ -171,6 +180,19 @@ def test_quiet_generator_fails_only_once_its_unannounced_provider_hangs(start_la
         reading.result(DEADLINE)
 
 
+def test_response_that_is_arriving_outlasts_failed_probes(probes):
+    """On a slow link, a large response crowds out the probes."""
+    data = Protocol(Role.SERVER, MAX_MESSAGE).send(Kind.GREETING, b"large")
+    near, far = socket.socketpair()
+    with near, ThreadPoolExecutor() as threads, far, socket.create_server(("127.0.0.1", 0)) as silent:
+        far.sendall(data[:-1])
+        watch = hangs.HangWatch(silent.getsockname(), suspect_from=lambda: -inf)
+        receiving = threads.submit(hangs.HangMonitor(Client()).receive, watch, MessageSocket(near, Role.CLIENT), None)
+        until(lambda: len(probes) > 3 or receiving.done())
+        far.sendall(data[-1:])
+        assert receiving.result(DEADLINE).body == b"large"
+
+
 @pytest.fixture
 def transports(tmp_path):
     """The options for each transport, with a heartbeat that comes too late to bring a provider back."""
@@ -193,12 +215,15 @@ WAITS = {
 def test_waiter_finds_an_evicted_provider_once_it_responds(transports, start_lab, monkeypatch, transport, wait):
     rechecks = record_results(monkeypatch, recheck, "is_alive")
     lab = start_lab(**transports[transport])
-    suspend(lab.owner.popen)
-    lab.fail_a_connection()
-    waiting = lab.threads.submit(WAITS[wait], lab)
-    until(lambda: False in rechecks)
-    lab.owner.popen.send_signal(signal.SIGCONT)
-    waiting.result(SOON)
+    outages = 3 if transport == "multicast" else 1  # new beacons repeat their packets, which also ends an outage
+    for _ in range(outages):
+        suspend(lab.owner.popen)
+        lab.fail_a_connection()
+        rechecks.clear()
+        waiting = lab.threads.submit(WAITS[wait], lab)
+        until(lambda: False in rechecks or waiting.done())  # noqa: B023 - called before the loop goes on
+        lab.owner.popen.send_signal(signal.SIGCONT)
+        waiting.result(SOON)
 
 
 def test_dead_provider_stays_out_although_another_server_has_its_port(transports, start_lab, monkeypatch):
