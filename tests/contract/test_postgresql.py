@@ -493,10 +493,12 @@ def test_doctor_reports_commits_that_wait_for_a_lost_standby(
     postgresql.sql("SELECT pg_reload_conf()")
     try:
         until(lambda: postgresql.sql("SHOW synchronous_standby_names") == [("lost",)])
-        assert doctor_says(Level.DANGER, opened(f"{url}&options=-csynchronous_commit%3Dlocal")) == ""
+        unreplicated = opened(f"{url}&options=-csynchronous_commit%3Dlocal")
+        assert doctor_says(Level.DANGER, unreplicated) == ""
         impatient = opened(f"{url}&{SHORT_TIMEOUT}")
         for _ in range(2):
             until(lambda: "standby" in doctor_says(Level.DANGER, impatient), "the finding")
+        assert unreplicated.swap("a", b"1", None)  # the doctor's waiting commit blocks nobody else
     finally:
         postgresql.sql("ALTER SYSTEM RESET synchronous_standby_names")
         postgresql.sql("SELECT pg_reload_conf()")
