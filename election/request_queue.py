@@ -46,9 +46,14 @@ def call_with_deadline(deadline: float, work: Callable[..., T], *args: Any) -> T
 
 
 class Outcomes:
-    """How the latest requests on a connection have ended. As a context manager, it records one request."""
+    """How the latest requests on a connection have ended. As a context manager, it records one request.
 
-    def __init__(self) -> None:
+    A refusal is not recorded: it delays nobody, and may concern only one name. Permanent errors are refusals, and so
+    are the driver's exceptions in `refusals`.
+    """
+
+    def __init__(self, refusals: tuple[type[Exception], ...] = ()) -> None:
+        self._refusals = refusals
         self.succeeded_at = -math.inf
         self._failed_at = -math.inf
         self._failures_in_a_row = 0
@@ -77,8 +82,9 @@ class Outcomes:
         if error is None:
             self.record_success()
         elif isinstance(error, StoreUnavailable):
-            self.record_failure(str(error))
-        elif isinstance(error, Exception):
+            if not error.permanent:
+                self.record_failure(str(error))
+        elif isinstance(error, Exception) and not isinstance(error, self._refusals):
             self.record_failure(type(error).__name__)  # a driver's own message may contain the password
 
 
@@ -88,9 +94,9 @@ class RequestQueue:
     Entering raises `StoreUnavailable` if the caller's deadline has passed and the requests ahead of it are failing.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, refusals: tuple[type[Exception], ...] = ()) -> None:
         self.lock = threading.Lock()
-        self.outcomes = Outcomes()
+        self.outcomes = Outcomes(refusals)
 
     def __enter__(self) -> None:
         # Ctrl-C can arrive between a call and the assignment of its result, which would leak the lock. It cannot

@@ -74,6 +74,17 @@ def test_single_failures_are_no_outage(pool):
     assert waiter.result(DEADLINE) == "sent"
 
 
+def test_refusals_are_no_outage(pool):
+    queue = RequestQueue()
+    with queue:
+        waiter = pool.submit(call_with_deadline, PASSED, request, queue)
+        for _ in range(5):
+            with contextlib.suppress(StoreUnavailable), queue.outcomes:
+                raise StoreUnavailable("permission denied", permanent=True)
+            assert not wait([waiter], timeout=0.02).done
+    assert waiter.result(DEADLINE) == "sent"
+
+
 def test_earlier_outage_does_not_count(pool):
     queue = RequestQueue()
     with queue:
