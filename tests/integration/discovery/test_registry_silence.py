@@ -215,15 +215,19 @@ WAITS = {
 def test_waiter_finds_an_evicted_provider_once_it_responds(transports, start_lab, monkeypatch, transport, wait):
     rechecks = record_results(monkeypatch, recheck, "is_alive")
     lab = start_lab(**transports[transport])
-    outages = 3 if transport == "multicast" else 1  # new beacons repeat their packets, which also ends an outage
-    for _ in range(outages):
-        suspend(lab.owner.popen)
-        lab.fail_a_connection()
-        rechecks.clear()
-        waiting = lab.threads.submit(WAITS[wait], lab)
-        until(lambda: False in rechecks or waiting.done())  # noqa: B023 - called before the loop goes on
-        lab.owner.popen.send_signal(signal.SIGCONT)
-        waiting.result(SOON)
+    suspend(lab.owner.popen)
+    lab.fail_a_connection()
+    waiting = lab.threads.submit(WAITS[wait], lab)
+    until(lambda: False in rechecks or waiting.done())
+    lab.owner.popen.send_signal(signal.SIGCONT)
+    waiting.result(SOON)
+
+
+def test_lookup_queries_for_an_evicted_provider_over_mdns(start_lab):
+    lab = start_lab(heartbeat=60)
+    for _ in range(12):  # more often than the repeated packets of new beacons bring it back
+        lab.registry._finder.lost(address_of(lab.phone))  # as after a failed connection
+        lab.registry.lookup(lab.url, timeout=SOON)
 
 
 def test_dead_provider_stays_out_although_another_server_has_its_port(transports, start_lab, monkeypatch):
