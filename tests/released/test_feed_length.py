@@ -1,28 +1,35 @@
-"""Release 1.0.0 resumes a feed whose record has the length of its source."""
+"""Earlier releases resume a feed whose record has the length of its source, and shows unassigned items."""
 
 import json
+
+import pytest
 
 from politics import feed, items
 from tests.released import run_released
 from tests.support.samples import TTL, record_of
+from tests.support.waiting import until
 
 FINISH_THE_FEED = """
 import sys
 from politics import feed, items
 
-with feed("numbers", lambda: list(range(10)), store=sys.argv[1], lease_ttl=float(sys.argv[2])) as batch:
+with feed("numbers", lambda: list(range(1000)), store=sys.argv[1], lease_ttl=float(sys.argv[2])) as batch:
     print(sorted(items(batch)))
 """
 
 
-def test_release_1_0_0_resumes_after_the_finished_items(tmp_path):
+@pytest.mark.parametrize("commit", ["e07a392d", "05d0c5b3"], ids=["1.0.0", "1.2.0"])
+def test_earlier_release_resumes_after_the_finished_items(tmp_path, commit):
     store = f"sqlite:///{tmp_path}/leases.db"
-    with feed("numbers", lambda: list(range(10)), store=store, lease_ttl=TTL) as batch:
+    with feed("numbers", lambda: list(range(1000)), store=store, lease_ttl=TTL) as batch:
         work = items(batch)
         for number in work:
             work.done()
             if number == 3:
+                until(lambda: "left" in json.dumps(record_of(store, "numbers").note), "the feeder to read ahead")
                 break
-    assert '"of": 10' in json.dumps(record_of(store, "numbers").note)
-    left = run_released("e07a392d", FINISH_THE_FEED, store, str(TTL), folder=tmp_path)
-    assert json.loads(left) == [4, 5, 6, 7, 8, 9]
+    note = json.dumps(record_of(store, "numbers").note)
+    assert '"of": 1000' in note
+    assert '"left": 1' in note
+    left = run_released(commit, FINISH_THE_FEED, store, str(TTL), folder=tmp_path)
+    assert json.loads(left) == list(range(4, 1000))
