@@ -14,8 +14,8 @@ from unittest.mock import patch
 
 from pymemcache.client.base import Client
 
+from election import request_queue
 from election.register import store_identity
-from election.stores import connection_holder
 from election.stores.access import ServerAccess
 from election.stores.memcached import connection
 from election.stores.memcached.connection import IDENTITY_KEY, epoch_flags
@@ -75,7 +75,7 @@ class ProxyWorld(World):
 
     @contextlib.contextmanager
     def _patched(self) -> Iterator[None]:
-        with super()._patched(), patch.object(connection_holder, "threading", Threading()):
+        with super()._patched(), patch.object(request_queue, "threading", Threading()):
             yield
 
     def link(self, process: Process) -> MemcachedRegister:  # type: ignore[override]

@@ -13,7 +13,8 @@ from unittest.mock import patch
 
 from redis.exceptions import ResponseError
 
-from election.stores import connection_holder, idle_connection
+from election import request_queue
+from election.stores import idle_connection
 from election.stores.redis import register, server_state
 from election.stores.redis.register import PREFIX, VERSION_BYTES, RedisRegister
 from tests.simulation.breakages import Breakage
@@ -52,7 +53,7 @@ class ReplicaWorld(World):
     def _patched(self) -> Iterator[None]:
         with (
             super()._patched(),
-            patch.object(connection_holder, "threading", Threading()),
+            patch.object(request_queue, "threading", Threading()),
             patch.object(idle_connection, "MAX_IDLE_SECONDS", float("inf")),  # it is measured in real time
         ):
             yield

@@ -145,7 +145,8 @@ class Lock:
         self._held = False
         self._queue: deque[tuple[Thread, int]] = deque()
 
-    def acquire(self, blocking: bool = True) -> bool:
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        assert timeout == -1, "a timed wait for a lock is not simulated"
         while self._held:
             if not blocking:
                 return False
@@ -203,6 +204,7 @@ def world() -> World:
 class _Simulated:
     """The simulated members of `threading`."""
 
+    TIMEOUT_MAX = threading.TIMEOUT_MAX
     Thread, Event, Lock, get_ident = Thread, Event, Lock, threading.get_ident
     get_native_id = threading.get_native_id
 
