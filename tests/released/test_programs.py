@@ -44,7 +44,11 @@ RUN = {
     "74a5717f": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "e07a392d": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "24183e39": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "05d0c5b3": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "05d0c5b3": [
+        "unit/project/test_documentation",
+        "integration/examples/test_readme",
+        "integration/examples/test_remote_examples",
+    ],
 }
 """The test files of each release that run its examples and snippets."""
 
