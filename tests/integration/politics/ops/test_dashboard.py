@@ -538,7 +538,8 @@ def test_times_stay_correct_while_the_page_is_open(visit: Visit, fake_clock_wind
         trouble = page.locator("#now li small")
         expect(trouble).to_have_text(re.compile(r"^since before [\d:]+$"))
         page.clock.fast_forward("24:00:00")
-        expect(trouble).to_have_text(re.compile(r"^since before \w+,? \d+ \w+ [\d:]+$"))
+        # On 31 December, the next day also shows the year.
+        expect(trouble).to_have_text(re.compile(r"^since before \w+,? \d+ \w+( \d{4})? [\d:]+$"))
 
 
 def test_slow_first_message_does_not_trigger_a_reconnect(visit: Visit, fake_clock_window: Page) -> None:
