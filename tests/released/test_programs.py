@@ -156,6 +156,8 @@ def test_released_programs_run(commit: str, tests: str, tmp_path: Path) -> None:
     unpack_programs(commit, tmp_path)
     wanted = SNIPPET_TESTS if tests.endswith("test_documentation") else f"not {' and not '.join(EXCLUDED_TESTS)}"
     command = (sys.executable, "-m", "pytest", "-W", "ignore::DeprecationWarning", f"tests/{tests}.py", "-k", wanted)
+    if tests.endswith("test_readme"):  # every README has the same names, so its copies would meet over mDNS
+        command = ("sh", str(ROOT / "tests/tools/isolated.sh"), *command)
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "SKIPPED" not in done.stdout
