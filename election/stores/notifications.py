@@ -87,6 +87,10 @@ class HintListener:
                 state.listener = None
             return watch
 
+    def is_closed(self) -> bool:
+        """Return whether there has been no `watch` since the last `close`."""
+        return self._state.get().listener is None
+
     def close(self) -> None:
         """Stop the thread, if this process started it. No watch is live afterwards."""
         state = self._state.peek()
