@@ -18,7 +18,7 @@ T = TypeVar("T")
 MIN_QUEUE_SECONDS = 3.0
 """How long even a caller with `timeout=0` stays in the queue, so that a brief stall fails only a few requests."""
 FAILURES_IN_AN_OUTAGE = 2
-"""One failure may be that of a dead connection. The second in a row is on a new one."""
+"""One failure may come from a dead connection. The second in a row is on a new one."""
 CHECK_INTERVAL_SECONDS = 0.1
 _NO_TIMEOUT = -1
 

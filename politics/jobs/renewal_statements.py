@@ -1,7 +1,7 @@
 """The statements that renew leases on a server without opening a transaction.
 
 A job that holds the GIL stalls the renewer between any two statements, and the server ends a transaction that is idle
-for `IDLE_TRANSACTION_SECONDS`. A statement that commits by itself is never idle, and leaves no row locked.
+for `IDLE_TRANSACTION_SECONDS`. An autocommit statement is never idle, and leaves no row locked.
 """
 
 from __future__ import annotations
