@@ -1,6 +1,7 @@
 """The entry point of the `politics` command and `python -m politics`."""
 
 import gc
+import os
 import sys
 
 from politics.name_clash import check_name_clash, find_namesakes
@@ -13,6 +14,8 @@ def main() -> None:
     """Run the CLI. Ctrl-C exits without a traceback, even during imports."""
     try:
         _find_own_packages()
+        if sys.argv[1:2] == ["demo"]:
+            _unset_own_variables()  # before the demo's imports, which read the shared key
         if _runs_status(sys.argv[1:]):
             _run_status()
         else:
@@ -23,6 +26,13 @@ def main() -> None:
         from politics.interrupt import exit_interrupted
 
         exit_interrupted()
+
+
+def _unset_own_variables() -> None:
+    """Remove every `POLITICS_*` variable from this process's environment."""
+    for name in list(os.environ):
+        if name.startswith("POLITICS_"):
+            del os.environ[name]
 
 
 def _runs_status(words: list[str]) -> bool:
