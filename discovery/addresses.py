@@ -255,7 +255,7 @@ def with_specific_route(hosts: Sequence[str]) -> list[str]:
 
 def store_hosts(url: str) -> list[str]:
     """Return the hosts in a store URL. Files and Unix sockets have none."""
-    endpoint = re.match(r"[\w+]+:(?://)?(?:[^/?]*@)?([^/?]+)", url)  # SCHEME://[CREDENTIALS@]ENDPOINTS
+    endpoint = re.match(r"[\w+.-]+:(?://)?(?:[^/?]*@)?([^/?]+)", url)  # SCHEME://[CREDENTIALS@]ENDPOINTS
     if not endpoint:
         return []
     found = re.findall(r"(?:\[([^\]]+)\]|([^\s,;\[\]:]+))(?::\d+)?", endpoint[1])  # [IPV6] or NAME, and any :PORT

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from election.fence import FenceGuard
     from election.lease import LeasePolicy
     from election.locks import Lock, ReadWriteLock, Semaphore, exclusive
-    from election.register import Register
+    from election.register import Cell, Register
     from election.stores import open_register
     from election.term import LeaseTerm
 
@@ -48,6 +48,7 @@ __all__ = [
     "BadPolicy",
     "BadStoreURL",
     "Candidate",
+    "Cell",
     "ElectionError",
     "Event",
     "FenceGuard",
@@ -71,6 +72,7 @@ _HOMES = {
     "BadPolicy": "election.errors",
     "BadStoreURL": "election.errors",
     "Candidate": "election.candidate",
+    "Cell": "election.register",
     "ElectionError": "election.errors",
     "Event": "election.events",
     "FenceGuard": "election.fence",

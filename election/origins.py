@@ -14,7 +14,7 @@ class Origin(NamedTuple):
     server: int | None = None
     """The register's index among the store's `servers`, or None if it is the whole store."""
     public_url: str | None = None
-    """The URL of a whole store without credentials or client-side options, or None."""
+    """The URL of a whole store without credentials or client-side options, or None. A plugin's ends in a digest."""
 
 
 _origins: dict[int, Origin] = {}  # by `id`: a custom register may be unhashable

@@ -6,10 +6,12 @@ All safety logic lives above this interface, so adapters do not repeat it. docs/
 import abc
 import contextlib
 import hashlib
+import os
 import re
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from types import MethodType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from election._compat import RENAMED
@@ -65,6 +67,8 @@ def store_identity(kind: str, raw: bytes) -> str:
     return f"{kind}:{digest}"
 
 
+_IDENTITY_CELL = "\tidentity"
+
 PREFIX_PATTERN = r"[A-Za-z0-9._-]{1,32}"
 _PREFIX_SEPARATOR = "\x1f"
 """It is not printable, so a prefixed key is never a valid lease name, and releases without prefixes ignore it."""
@@ -99,6 +103,9 @@ def lease_names(keys: Iterable[bytes], prefix: str = "") -> list[str]:
 class Register(Protocol):
     """A store of small values with linearizable compare-and-swap. Subclass it to add a custom store.
 
+    Only `read` and `swap` are required. To give the store a URL, name a `connect(url)` function in the entry-point
+    group `politics.stores`. For a store that is opened by URL, forks and the driver's exceptions are handled for you.
+
     All methods must be thread-safe, and raise `StoreUnavailable` for any network or server failure. After a failed
     swap, the write may have landed or may land later; the caller finds out by reading the cell.
 
@@ -113,17 +120,27 @@ class Register(Protocol):
     def identity(self) -> str:
         """Return a string that identifies the underlying store. Only registers that share their data may agree on it.
 
-        It distinguishes, for example, two workers that each use their own `localhost`.
+        It distinguishes, for example, two workers that each use their own `localhost`. The default is a random ID that
+        is kept in a cell. A subclass that wraps another store through `__getattr__` gets that store's identity.
         """
-        ...
+        wrapped_identity = _forwarded_identity(self)
+        if wrapped_identity is not None:
+            return wrapped_identity
+        cell = self.read(_IDENTITY_CELL)
+        if cell is None:
+            self.swap(_IDENTITY_CELL, os.urandom(16).hex().encode(), None)
+            cell = self.read(_IDENTITY_CELL)
+        if cell is None:
+            raise StoreUnavailable("The store did not keep its identity")
+        return store_identity("custom", cell.data)
 
     def shard(self, name: str) -> "Register":
         """Return the register that holds `name`: this one, or one of the servers that it represents."""
-        ...
+        return self
 
     def read(self, name: str) -> Cell | None:
         """Return the cell `name`, or None if there is none."""
-        ...
+        raise NotImplementedError(f"{type(self).__name__} must define read()")
 
     def version(self, name: str) -> Any | None:
         """Return the version of the cell `name` without its data, or None if there is none.
@@ -144,7 +161,7 @@ class Register(Protocol):
             The new version, or None if `data` was not written and never will be. None does not imply that the cell has
             changed: another write may still be in flight (in a quorum), or `expected` may no longer be comparable.
         """
-        ...
+        raise NotImplementedError(f"{type(self).__name__} must define swap()")
 
     def swap_many(self, swaps: Sequence[Swap]) -> list[Any | StoreUnavailable | None]:
         """Perform the swaps in order, and return what `swap` would have returned or raised for each.
@@ -184,28 +201,39 @@ class Register(Protocol):
     def remembers(self, seconds: float) -> bool:
         """Return whether it is certain that no cell written in the last `seconds` has been lost.
 
-        If the store has generations, the current one must also be older than that.
+        If the store has generations, the current one must also be older than that. The default is safe, but the first
+        use of each name then waits for one lease.
         """
-        ...
+        return False
 
     def names(self) -> Iterable[str] | None:
         """Return the names that have a cell, or None if the store cannot list them.
 
-        The result may include cells that the store has since evicted.
+        The result may include cells that the store has since evicted. A store from an entry point returns every name,
+        even an unprintable one.
         """
-        ...
+        return None
 
     def close(self) -> None:
         """Close connections and files. The next call reopens them."""
-        ...
+        return
+
+
+def _forwarded_identity(wrapper: Any) -> str | None:
+    """Return the identity that a register's `__getattr__` leads to, or None. An inherited method hides it."""
+    try:
+        identity = wrapper.__getattr__("identity")
+    except AttributeError:
+        return None
+    if not isinstance(identity, MethodType):  # some drivers make up an attribute for any name
+        return None
+    if len(getattr(wrapper, "servers", ())) > 1:
+        return ""  # unknown: other members announce the identity of their group's server alone
+    return str(identity())
 
 
 class FullRegister(Register, Protocol):
     """A `Register` with optional extra methods. They are separate because custom stores implement `Register`."""
-
-    def shard(self, name: str) -> Register:
-        """Return this register: by default a store is not sharded."""
-        return self
 
     def read_many(self, names: Sequence[str]) -> list[Cell | None]:
         """Return the `read` result for each name. Raises if any of them cannot be read."""
@@ -214,8 +242,8 @@ class FullRegister(Register, Protocol):
     def remove(self, cells: Sequence[tuple[str, Any]]) -> int | None:
         """Delete each `(name, version)` cell that still has that version, and return how many were deleted.
 
-        A store that expires unused cells automatically, such as memcached, does nothing and returns None. After
-        `StoreUnavailable`, some deletions may have landed or may land later.
+        A store that expires unused cells automatically, such as memcached, does nothing and returns None. So does a
+        custom store without this method. After `StoreUnavailable`, some deletions may have landed or may land later.
         """
         return None
 

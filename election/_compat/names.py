@@ -5,14 +5,12 @@ from election.clock import Clock, SystemClock
 from election.errors import BadRecord, BadStoreURL
 from election.events import EventKind, OnEvent
 from election.record import Record, State
-from election.register import Cell
 from election.rules import View
 from election.term import LeaseTerm, Note
 
 __all__: list[str] = [
     "BadAddress",
     "BadRecord",
-    "Cell",
     "Clock",
     "Kind",
     "Leader",

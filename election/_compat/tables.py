@@ -27,7 +27,6 @@ RENAMED = {
     "election": {
         "BadAddress": "election.errors.BadStoreURL",
         "BadRecord": "election.errors.BadRecord",
-        "Cell": "election.register.Cell",
         "Clock": "election.clock.Clock",
         "Kind": "election.events.EventKind",
         "Leader": "election.candidate.Leader",

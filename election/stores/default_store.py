@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from election.errors import BadStoreURL
 from election.register import Register
 from election.runtime.overrides import current_fake_machine
-from election.stores import notices, open_register, redacted
+from election.stores import notices, open_register, redacted, shown_url
 from election.stores.notices import explain_default_store as explain_default_store
 from election.stores.urls import trim_url
 from election.validation import check_length
@@ -50,12 +50,12 @@ def choose_store(store: str | Register | None = None, servers: Sequence[str] | N
     if servers is not None and ("@" in repr(servers) or redacted(servers) != servers):
         raise BadStoreURL("servers must be host:port. Put a password in a store URL: memcached://user:password@host")
     if store is not None and servers is not None:
-        raise BadStoreURL(f"Both the store {redacted(store)!r} and the servers {servers!r} are given. Pass only one")
+        raise BadStoreURL(f"Both the store {shown_url(store)!r} and the servers {servers!r} are given. Pass only one")
     if servers is not None:
         store = _memcached_url(servers)
     if store is not None and not isinstance(store, str) and not hasattr(store, "swap"):
         raise BadStoreURL(
-            f"store must be a URL as a string, or a Register, not the {type(store).__name__} {redacted(store)!r}"
+            f"store must be a URL as a string, or a Register, not the {type(store).__name__} {shown_url(store)!r}"
         )
     if store is None and current_fake_machine():
         return "memory://"

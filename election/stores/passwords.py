@@ -16,7 +16,7 @@ _NEXT_OPTION = re.compile(
     r"|sentinel_username)="
 )
 """The start of a known option. Only that ends a password in a query, which may contain an unescaped `&`."""
-_SCHEME = re.compile(r"""[\s"']*(?:b["'])?(?:jdbc:)?([\w+]+)://""")
+_SCHEME = re.compile(r"""[\s"']*(?:b["'])?(?:jdbc:)?([\w+.-]+)://""")
 """A URL's scheme, also in quotes or in the `repr` of bytes."""
 _USER_AT_HOST = re.compile(r"[^:@]*@[^:@]*:\d+[/?,]")
 """`user@host:port/`, which has no password."""

@@ -10,11 +10,14 @@ from election.record import MAX_NAME_BYTES
 from election.register import PREFIX_PATTERN, Cell, FullRegister, Hints, Register, Swap, prefixed, with_default_methods
 from election.runtime.enum_names import warn_of_enum_names
 
+PREFIX_RULE = "prefix must be 1 to 32 letters, digits, '.', '-' or '_'"
+
 _DIGEST_LENGTH = 16
+_PREFIX_OPTION = r"&prefix=([^&#]*)"
 
 
 class PrefixedRegister(FullRegister):
-    """A view of a built-in store that contains only the cells of one prefix.
+    """A view of a store that contains only the cells of one prefix.
 
     Raises:
         ValueError: the prefix is invalid.
@@ -25,7 +28,7 @@ class PrefixedRegister(FullRegister):
             hint = ""
             if not prefix or "$" in prefix:
                 hint = ". Check for an unset or unexpanded variable"
-            raise ValueError(f"prefix must be 1 to 32 letters, digits, '.', '-' or '_', not {prefix!r}{hint}")
+            raise ValueError(f"{PREFIX_RULE}, not {prefix!r}{hint}")
         self.store = with_default_methods(store)
         self.prefix = prefix
         self.servers = [PrefixedRegister(part, prefix) for part in getattr(store, "servers", ()) if part is not store]
@@ -95,12 +98,24 @@ class PrefixedRegister(FullRegister):
         return self.store.missing_permissions([self._key(name) for name in names])
 
     def names(self) -> Iterable[str] | None:
-        adapter: Any = self.store  # every built-in adapter's `names` takes a prefix
+        adapter: Any = self.store  # the `names` of every built-in adapter, and of `PluginRegister`, takes a prefix
         names: Iterable[str] | None = adapter.names(self.prefix)
         return names
 
     def close(self) -> None:
         self.store.close()
+
+
+def split_prefix(url: str) -> tuple[str, str | None]:
+    """Return a URL as written but without `prefix=`, and that option's last value, or None if it has none."""
+    location, _, query = url.partition("?")
+    prefixes = re.findall(_PREFIX_OPTION, f"&{query}")
+    if not prefixes:
+        return url, None
+    rest = re.sub(_PREFIX_OPTION, "", f"&{query}")
+    if rest.startswith("&"):
+        rest = f"?{rest[1:]}"
+    return location + rest, prefixes[-1]
 
 
 def prefix_of(register: Register) -> str:

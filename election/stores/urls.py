@@ -76,14 +76,14 @@ def _warn_about_comment(url: str) -> None:
     comment = _COMMENT.search(url)
     if not comment:
         return
-    if url.lower().startswith("sqlite") or _ends_in_key_prefix(url[: comment.start()]):
+    if url.lower().startswith(("sqlite:", "sqlite+")) or _ends_in_key_prefix(url[: comment.start()]):
         shown = str(redacted(url))
         warn_once(log, "store URL %r ends in a comment, so it is another store than the URL without it", shown)
 
 
 def _ends_in_key_prefix(url: str) -> bool:
     has_path = "/" in url.rpartition("://")[2]
-    return url.lower().startswith(("etcd", "zookeeper")) and has_path and "?" not in url
+    return url.lower().startswith(("etcd:", "etcds:", "zookeeper:")) and has_path and "?" not in url
 
 
 def split_url(url: str) -> SplitResult:

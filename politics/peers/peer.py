@@ -188,7 +188,7 @@ def safe_url(url: str) -> str:
     runs_code = re.search(r"(credential_provider|kubeconfig)\s*=", unquote(url.partition("?")[2]))
     if not fits or runs_code:
         return ""
-    is_url_without_login = re.fullmatch(r"[a-z+]+://[^@]*", url)
+    is_url_without_login = re.fullmatch(r"[a-z][a-z0-9+._-]*://[^@]*", url)
     return url if is_url_without_login else ""
 
 
@@ -318,9 +318,14 @@ def distinct_stores(peers: Iterable[Peer]) -> set[str]:
     return {peer.store for peer in peers if peer.store}
 
 
+def is_whole_url(url: str) -> bool:
+    """Return whether an announced URL names one store. A plugin's has `***` for options, which may select another."""
+    return bool(url) and not url.endswith("***")
+
+
 def have_one_url(peers: Sequence[Peer]) -> bool:
     """Return whether these peers announce the same URL for all their stores. One user of each store is enough."""
-    with_url = [peer for peer in peers if peer.store_url]
+    with_url = [peer for peer in peers if is_whole_url(peer.store_url)]
     is_each_url_known = distinct_stores(with_url) == distinct_stores(peers)
     return is_each_url_known and len({peer.store_url for peer in with_url}) == 1
 

@@ -18,7 +18,7 @@ from discovery.errors import MulticastUnavailable
 from election import ElectionError, Register
 from election.clock import SystemClock
 from election.retries import LogThrottle
-from election.stores import address_of
+from election.stores import store_kind
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.write_errors import WriteErrors
 from politics.ops.overview.groups import GroupPoller
@@ -126,7 +126,7 @@ def group_poller(
     history = History()
     poller = GroupPoller(register, where, names, members)
     write_errors = WriteErrors(reopen)
-    is_memcached = "memcached" in address_of(register).partition(":")[0]  # also with TLS, or as a quorum
+    is_memcached = store_kind(register) in ("memcached", "quorum")
 
     def poll() -> float:
         rows = poller.recent_runs.add_to(poller.poll())

@@ -105,6 +105,22 @@ def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
         yield fine(server.kind, f"stores {leases}")
 
 
+def check_plugin_store(server: StoreServer, ttl: float, *, has_generations: bool) -> Iterator[Finding]:
+    """Yield the findings about another package's store, for leases of `ttl` seconds."""
+    if server.error:  # we do not know its driver's words, so "refused" may be about a connection or a login
+        yield danger(
+            server.kind, server.error, "fix this error, or correct the URL. No leader can be elected until then"
+        )
+    else:
+        yield from check_generic_store(server, ttl)
+    if not has_generations:
+        yield advice(
+            server.kind,
+            "cannot detect a restored backup or a failover that loses writes, so either may elect two leaders",
+            "stop all processes before a restore, and use only synchronous replication",
+        )
+
+
 def _check_notifications(server: StoreServer) -> Finding:
     if server.hints:
         return fine(server.kind, "sends change notifications")

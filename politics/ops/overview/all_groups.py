@@ -71,7 +71,7 @@ class AllGroups:
             can_list = self._listing.refresh(snapshot, discovered)
             if not can_list and not discovered:
                 # There may be nothing to read, so ping the store to notice an outage. The result does not matter.
-                self._register.remembers(0.0)
+                self._register.version("ping")
         except StoreUnavailable as exc:
             store_error = str(exc)
         unlisted = {*discovered, *self._seen_at} - self._listing.visible - self._listing.hidden

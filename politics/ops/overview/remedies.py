@@ -6,6 +6,7 @@ from politics.health.status import JobKind, LeaseState
 from politics.health.verdict import Problem, Reason, forget_advice
 from politics.ops.overview.row import Row
 from politics.ops.overview.wording import iso_tick
+from politics.peers.peer import is_whole_url
 from politics.peers.splits import PREFIX_ADVICE
 
 
@@ -52,8 +53,10 @@ def _join_members(row: Row) -> str:
 
 def _has_their_url(row: Row) -> bool:
     """Return whether all members announce the server address that the observer uses."""
-    theirs = {_address(peer.store_url) for peer in row.members or row.processes}
-    return theirs == {_address(row.store)}
+    theirs = {peer.store_url for peer in row.members or row.processes}
+    if not all(map(is_whole_url, theirs)):
+        return False
+    return {_address(url) for url in theirs} == {_address(row.store)}
 
 
 def _address(url: str) -> str:

@@ -3,7 +3,7 @@
 import pytest
 
 from election import BadStoreURL, open_register
-from election.stores import ADAPTERS_WITH_EXTRA, EXAMPLE_URLS, install_hints
+from election.stores import ADAPTERS, install_hints
 
 DRIVERS = {"postgresql": "psycopg", "mysql": "pymysql", "etcd": "etcd3gw", "zookeeper": "kazoo"}
 
@@ -22,12 +22,12 @@ def install(tmp_path, monkeypatch):
     install_hints._outdated.cache_clear()
 
 
-@pytest.mark.parametrize("store", sorted(ADAPTERS_WITH_EXTRA))
+@pytest.mark.parametrize("store", sorted({adapter.module for adapter in ADAPTERS.values() if adapter.has_extra}))
 def test_old_driver_gets_an_install_hint(install, store):
     driver = DRIVERS.get(store, store)
     install(driver, "0.9.post1")
     with pytest.raises(BadStoreURL, match=rf"{driver} 0\.9.* install .*{driver}"):
-        open_register(EXAMPLE_URLS[store])
+        open_register(ADAPTERS[store].example)
 
 
 @pytest.mark.parametrize("version", ["2.11", "2.11.0", "2.100.dev1", "10.0", "unknown"])

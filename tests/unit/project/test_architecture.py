@@ -36,7 +36,7 @@ LAYERS = {
         "core": "_compat runtime",
         "stores": "_compat runtime core",
         "locks": "runtime core stores",
-        "testing": "runtime core",
+        "testing": "runtime core stores",
     },
     "discovery": {
         "__init__": "_compat beacon errors tuples remote rings registry",
@@ -93,6 +93,7 @@ CROSS_PACKAGE = {
         "election/variables.py",
         "election/errors.py",
         "election/observation.py",
+        "election/origins.py",
         "election/record.py",
         "election/register.py",
         "election/retries.py",
@@ -277,7 +278,7 @@ def test_pure_module_uses_no_clock_socket_thread_or_randomness(module):
 
 def test_lazily_imported_modules_are_visible_to_bundlers():
     """PyInstaller bundles only the modules that an import statement names."""
-    lazy = {f"election.stores.{module}" for module in ADAPTERS.values()}
+    lazy = {f"election.stores.{adapter.module}" for adapter in ADAPTERS.values()}
     lazy |= {*politics._HOMES.values(), *discovery._HOMES.values(), *election._HOMES.values()}
     imported = {
         ".".join(path.with_suffix("").parts).removesuffix(".__init__")

@@ -14,7 +14,7 @@ from politics.jobs import Queue
 from politics.ops.doctor.checks import check_store
 from tests.support.stores import KINDS
 
-SCHEMES = [scheme for scheme, module in ADAPTERS.items() if module in KINDS and KINDS[module].server]
+SCHEMES = [scheme for scheme, adapter in ADAPTERS.items() if adapter.module in KINDS and KINDS[adapter.module].server]
 PASSWORDS = [
     "hunter2℀",
     "or?hunter2",
