@@ -42,7 +42,8 @@ def kinds(wanted: Callable[[Kind], object]) -> list[Any]:
 def released_kinds() -> list[Any]:
     """Return a parameter for each multi-process store that the last release also supports."""
     addresses = json.loads(SNAPSHOT.read_text())["addresses"]
-    modules = {ADAPTERS.get(each.removeprefix("store ").partition("://")[0]) for each in addresses}
+    schemes = {each.removeprefix("store ").partition("://")[0] for each in addresses}
+    modules = {ADAPTERS[scheme].module for scheme in schemes & ADAPTERS.keys()}
     return [each for each in kinds(lambda kind: kind.shared) if each.values[0] in modules]
 
 
