@@ -5,6 +5,7 @@ A `Register` method has no deadline argument, so the deadline reaches the queue 
 """
 
 import math
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -73,7 +74,7 @@ class Outcomes:
     def raise_if_failing(self, since: float) -> None:
         """Raise `StoreUnavailable` if there is an outage, and a request has confirmed it after the time `since`."""
         if self._failures_in_a_row >= FAILURES_IN_AN_OUTAGE and self._failed_at > since:
-            raise StoreUnavailable(f"The timeout passed while other requests to the store were failing: {self._reason}")
+            raise StoreUnavailable(f"Stopped waiting behind failing requests to the store: {self._reason}")
 
     def __enter__(self) -> None:
         pass
@@ -97,13 +98,16 @@ class RequestQueue:
     def __init__(self, refusals: tuple[type[Exception], ...] = ()) -> None:
         self.lock = threading.Lock()
         self.outcomes = Outcomes(refusals)
+        self._is_eventlet_lock = type(self.lock).__module__.startswith("eventlet.")
 
     def __enter__(self) -> None:
+        if self._is_eventlet_lock:
+            _yield_to_waiters(self.lock)
         # Ctrl-C can arrive between a call and the assignment of its result, which would leak the lock. It cannot
         # arrive between `map` and `extend`, because both run in C.
         acquired: list[bool] = []
         try:
-            acquired.extend(map(self.lock.acquire, [False]))
+            acquired.extend(map(self.lock.acquire, (False,)))
             if not acquired[-1]:
                 self._wait(acquired)
         except BaseException:
@@ -127,6 +131,13 @@ class RequestQueue:
             acquired.extend(map(self.lock.acquire, [True], [timeout]))
             if time.monotonic() >= deadline:
                 self.outcomes.raise_if_failing(since=queued_at)
+
+
+def _yield_to_waiters(eventlet_lock: Any) -> None:
+    """Let the first waiter take a lock that was just released. A non-blocking or timed `acquire` would overtake it."""
+    is_free_with_waiters = not eventlet_lock.locked() and eventlet_lock.balance < 1
+    if is_free_with_waiters:
+        sys.modules["eventlet"].sleep(0)  # `time.sleep` may not be patched
 
 
 def _next_timeout(deadline: float, succeeded_at: float, now: float) -> float:
