@@ -14,6 +14,7 @@ from typing import Any
 from election.clock import SystemClock
 from election.locks.waiting import WaitStrategy
 from election.register import Register
+from election.request_queue import queue_deadline
 from election.runtime.overrides import new_thread
 from election.term import LeaseTerm
 
@@ -31,6 +32,10 @@ class _CancellableWait(WaitStrategy):
         super().pause(seconds)
         if self._leaving.is_set():
             raise _Abandoned
+
+    def _limit_queueing(self, deadline: float) -> float:
+        """Leave early, because only `pause` notices a cancellation. If there was none, the acquisition polls again."""
+        return min(deadline, queue_deadline(0))
 
 
 class AsyncBlock:

@@ -1,5 +1,6 @@
 """Who leaves the queue at a store's connection, and who stays. `tests/contract/test_timeouts.py` covers each store."""
 
+import asyncio
 import contextlib
 import contextvars
 import math
@@ -7,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
-from election import Lock, ReadWriteLock, StoreUnavailable, open_register, request_queue
+from election import Lock, ReadWriteLock, Semaphore, StoreUnavailable, open_register, request_queue
 from election.locks.shared_lease import writer_lease_name
 from election.request_queue import RequestQueue, call_with_deadline
 from tests.support.waiting import DEADLINE, until
@@ -128,6 +129,39 @@ def test_waiting_writer_gives_up_first_and_releases_its_turn_later(pool, store):
             until(lambda: leaves_after_a_failure(queue, writer))
         assert isinstance(writer.exception(), StoreUnavailable)
         until(lambda: not turn.locked())
+
+
+async def enter(lock):
+    async with lock as term:
+        return term.valid
+
+
+@pytest.mark.parametrize("timeout", [None, 600])
+@pytest.mark.parametrize("permits", [1, 3])
+def test_canceled_task_leaves_a_failing_queue(pool, store, permits, timeout):
+    async def enter_until_canceled():
+        async with asyncio.timeout(0):
+            await enter(Semaphore("report", permits, store=store, ttl=600, timeout=timeout))
+
+    queue = store._holder.get().queue
+    with queue:
+        waiter = pool.submit(asyncio.run, enter_until_canceled())
+        until(lambda: leaves_after_a_failure(queue, waiter))
+    assert type(waiter.exception()) is TimeoutError
+    assert not list(store.names())
+
+
+@pytest.mark.parametrize("timeout", [None, 600])
+def test_task_that_left_the_queue_tries_again(pool, store, timeout, own_log):
+    def has_left():
+        assert stays_through_failures(queue, waiter, failures=1)
+        return any("no response" in record.getMessage() for record in own_log.records)
+
+    queue = store._holder.get().queue
+    with queue:
+        waiter = pool.submit(asyncio.run, enter(Lock("report", store=store, ttl=600, timeout=timeout)))
+        until(has_left)
+    assert waiter.result(DEADLINE)
 
 
 def test_all_threads_get_their_free_locks_on_a_slow_store(pool, store):
