@@ -10,14 +10,26 @@ from collections.abc import Collection
 
 from sqlalchemy import select, text, update
 
+from election.errors import StoreUnavailable
 from politics.jobs.database import Database, Prepared
 from politics.jobs.tables import AttemptId, JobState, jobs
 
 c = jobs.c
 
+_MYSQL_REJECTIONS = (
+    "(1064,",  # ER_PARSE_ERROR
+    "(1105,",  # ER_UNKNOWN_ERROR
+    "(1235,",  # ER_NOT_SUPPORTED_YET
+)
+"""How the driver's error begins if a server or a proxy does not support a statement."""
+
 
 def renew_unlocked(database: Database, queue: str, held: Collection[AttemptId]) -> bool:
-    """Renew these leases, skipping locked rows. Return whether all were renewed."""
+    """Renew these leases, skipping locked rows. Return whether all were renewed.
+
+    If MySQL rejects the statement, return False, so that the caller renews in a transaction. The rejection is not
+    remembered, because Vitess also reports transient faults as ER_UNKNOWN_ERROR.
+    """
     if not held:
         return True
     if database.on_mysql:
@@ -25,12 +37,18 @@ def renew_unlocked(database: Database, queue: str, held: Collection[AttemptId]) 
         # would wait for locked rows. SQLAlchemy cannot write this join.
         table = f"{jobs.name} FORCE INDEX (PRIMARY)"
         ids = f"SELECT id FROM {table} WHERE {_is_held(held)} LIMIT {len(held)} FOR UPDATE SKIP LOCKED"
-        sql = f"UPDATE ({ids}) AS unlocked STRAIGHT_JOIN {table} USING (id) SET until = {database.steady} + lease"
+        join = f"STRAIGHT_JOIN {table} ON {jobs.name}.id = unlocked.id"  # Vitess cannot parse USING here
+        sql = f"UPDATE ({ids}) AS unlocked {join} SET until = {database.steady} + lease"
         renew = Prepared(text(sql))
     else:
         unlocked = select(c.id).where(text(_is_held(held))).with_for_update(skip_locked=True)
         renew = Prepared(update(jobs).where(c.id.in_(unlocked)).values(until=database.steady + c.lease))
-    renewed_count: int = database.run(renew, {"its_queue": queue})
+    try:
+        renewed_count: int = database.run(renew, {"its_queue": queue})
+    except StoreUnavailable as error:
+        if str(error.__cause__).startswith(_MYSQL_REJECTIONS):
+            return False
+        raise
     return renewed_count == len(held)
 
 

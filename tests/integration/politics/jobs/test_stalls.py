@@ -7,7 +7,7 @@ import uuid
 from types import SimpleNamespace
 
 import pytest
-from pymysql.constants import CLIENT
+from pymysql.constants import CLIENT, ER
 from sqlalchemy import Engine, event, text
 
 from election import StoreUnavailable
@@ -264,6 +264,46 @@ def test_renewal_works_although_every_transaction_would_stall(make, monkeypatch,
         assert queue._job_table().renew(held | lost) == (held, lost)
     extended = {job for job, expiry in queue._database.run(expiries) if expiry > before[job]}
     assert extended == {job for job, _ in held}
+
+
+def fail_renewal_statement(patch, queue, code):
+    """Have MySQL answer the one-statement renewal with this error number."""
+    execute = queue._database._connections.execute
+
+    def execute_or_fail(driver, sql, values):
+        if "STRAIGHT_JOIN" in sql:
+            sql = f"SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = {code}"
+        return execute(driver, sql, values)
+
+    patch.setattr(queue._database._connections, "execute", execute_or_fail)
+
+
+@pytest.mark.parametrize("code", [ER.PARSE_ERROR, ER.UNKNOWN_ERROR, ER.NOT_SUPPORTED_YET])
+@pytest.mark.parametrize("server", [ON_MYSQL], indirect=True)
+def test_only_the_rejected_renewal_uses_a_transaction(make, monkeypatch, code):
+    queue = make(lease=600)
+    queue.put_many(range(2))
+    ours = taken(queue)
+    theirs = taken(queue)
+    held = {(ours.id, ours.attempt)}
+    lost = {(theirs.id, theirs.attempt - 1)}
+    expiries = text("SELECT id, until FROM politics_jobs WHERE queue = :name").bindparams(name=queue.name)
+    before = dict(queue._database.run(expiries))
+    with monkeypatch.context() as patch:
+        fail_renewal_statement(patch, queue, code)
+        assert queue._job_table().renew(held | lost) == (held, lost)
+    assert {job for job, expiry in queue._database.run(expiries) if expiry > before[job]} == {ours.id}
+    with monkeypatch.context() as patch:
+        patch.setattr(queue._database._connections, "begin", lambda _: pytest.fail("began a transaction"))
+        assert queue._job_table().renew(held) == (held, set())
+
+
+@pytest.mark.parametrize("server", [ON_MYSQL], indirect=True)
+def test_other_errors_fail_the_renewal(make, monkeypatch):
+    queue = make()
+    fail_renewal_statement(monkeypatch, queue, ER.LOCK_WAIT_TIMEOUT)
+    with pytest.raises(StoreUnavailable, match="locked"):
+        queue._job_table().renew({(1, 1)})
 
 
 @pytest.mark.parametrize("server", [ON_MYSQL], indirect=True)
