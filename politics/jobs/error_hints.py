@@ -47,7 +47,11 @@ ERROR_HINTS: dict[str, tuple[str, bool]] = {
     "(1665,": ("unsupported binary log format. Set binlog_format to ROW or MIXED", True),
     # SQLite
     "disk is full": DISK_FULL,
-    "disk I/O error": ("the disk is full or failing. Check the system log", False),
+    "disk I/O error": (
+        "the disk is full or failing. Check the system log. If instead the database was deleted without its -wal and "
+        "-shm files, first stop all processes that use it, then delete those too",
+        False,
+    ),
     "database is locked": LOCKED,
     "readonly": ("the file is read-only. Give this user write permission", True),
     "unable to open": ("cannot open the file. Check its path and this user's write permission on its directory", True),

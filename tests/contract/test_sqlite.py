@@ -49,6 +49,37 @@ except StoreUnavailable as error:
     assert "disk space" in output
 
 
+KEEPS_THE_FILE_OPEN = """
+import sys, threading
+from election import StoreUnavailable, open_register
+try:
+    if sys.argv[1] == "queue":
+        from politics.jobs import Queue
+        queue = Queue(sys.argv[2])
+        queue.put("job")
+    else:
+        register = open_register(sys.argv[2])
+        register.identity()
+except StoreUnavailable as error:
+    sys.exit(str(error))
+print("open", flush=True)
+threading.Event().wait()
+"""
+
+
+@pytest.mark.parametrize("kind", ["register", "queue"])
+def test_error_names_the_files_that_a_deleted_database_left(tmp_path: Path, kind: str) -> None:
+    path = tmp_path / "store.db"
+    with python(KEEPS_THE_FILE_OPEN, kind, f"sqlite:///{path}") as first:
+        first.line("open")
+        remove(path, whole=False)
+        with python(KEEPS_THE_FILE_OPEN, kind, f"sqlite:///{path}") as second:
+            _, output = second.result()
+        assert "-wal and -shm" in output
+        assert "stop all processes" in output
+        assert Path(f"{path}-shm").exists()  # deleting it now could give a lock two holders
+
+
 REPAIRED_PERMISSIONS = """
 import contextlib, os, sqlite3, sys, tempfile
 from pathlib import Path
