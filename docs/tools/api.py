@@ -9,9 +9,9 @@ class Reference(Extension):
     """Hide dunder members, and list the names that every user needs first."""
 
     def on_class_members(self, *, cls: Class, **_: object) -> None:
-        """Drop dunder members, which the `public` filter would show. `__init__` supplies the class signature."""
+        """Drop dunder members and tests, which the `public` filter would show. `__init__` supplies the signature."""
         for name, member in list(cls.members.items()):
-            if member.is_special and name != "__init__":
+            if name.startswith("test_") or (member.is_special and name != "__init__"):
                 cls.del_member(name)
 
     def on_module_members(self, *, mod: Module, **_: object) -> None:

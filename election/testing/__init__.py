@@ -7,13 +7,26 @@
     term = Candidate(link, "billing", clock=clock, renew_with=lambda _register, term: renewer.add(term)).attempt()
     store.restart()
 
-Nothing here sleeps, and everything is deterministic; pass `Candidate(rng=)` to also control retry jitter.
+The doubles never sleep, and are deterministic; pass `Candidate(rng=)` to also control retry jitter.
+
+`RegisterContract` tests a custom store on its real server.
 """
 
 # Start reading at `fakes.py`. The jumping clock is modelled on trio's, and the verifier on hashicorp/raft's.
 
+from election.testing.contract import RegisterContract
 from election.testing.fakes import FakeClock, Fault, FaultyRegister, FaultyStore
 from election.testing.scenario import Scenario, ScenarioFailed
 from election.testing.verifier import Claim, Verifier
 
-__all__ = ["Claim", "FakeClock", "Fault", "FaultyRegister", "FaultyStore", "Scenario", "ScenarioFailed", "Verifier"]
+__all__ = [
+    "Claim",
+    "FakeClock",
+    "Fault",
+    "FaultyRegister",
+    "FaultyStore",
+    "RegisterContract",
+    "Scenario",
+    "ScenarioFailed",
+    "Verifier",
+]

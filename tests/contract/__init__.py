@@ -2,7 +2,8 @@
 
 Start with `test_register.py`. These modules run against every store:
 
-- `test_register.py`, `test_hints.py`: the API, including use from threads and forked children.
+- `test_register.py`, `test_hints.py`: the API, including use from threads and forked children. The basic tests
+  are those of `election.testing.RegisterContract`, which `test_register_contract.py` tries on wrong stores.
 - `test_histories.py`: concurrent clients record every call while the server is killed or frozen, or a proxy delays and
   drops responses. The history must be linearizable, and no swap may be sent twice. A swap whose response was lost may
   take effect at any later time or never, and a cell may be lost only while a volatile server is down.

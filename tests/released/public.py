@@ -170,6 +170,8 @@ def members(kind: type) -> Public:
         if not is_from(base, *PACKAGES):
             continue
         for name, value in vars(base).items():
+            if base.__name__ == "RegisterContract" and name.startswith("test_"):  # any release may change its tests
+                continue
             if name[0] != "_" or (name.startswith("__") and name not in IGNORED_METHODS and inspect.isfunction(value)):
                 thing = getattr(kind, name) if isinstance(value, staticmethod | classmethod) else value
                 found |= (

@@ -166,7 +166,7 @@ def test_every_export_and_public_method_has_a_docstring(package: ModuleType) -> 
             assert re.search(rf'^{name}\b.* = .*\n"""', code, re.MULTILINE), f"{name} has no docstring below it"
         if inspect.isclass(thing) and thing.__module__.split(".")[0] == package.__name__.split(".")[0]:
             for member, value in vars(thing).items():
-                if not member.startswith("_") and (inspect.isfunction(value) or isinstance(value, property)):
+                if not member.startswith(("_", "test_")) and (inspect.isfunction(value) or isinstance(value, property)):
                     assert value.__doc__, f"{name}.{member}"
 
 
