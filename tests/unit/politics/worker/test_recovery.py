@@ -1,6 +1,7 @@
 """Crash limits, late results, pauses and `--ran-within`, with simulated time."""
 
 import threading
+from unittest.mock import patch
 
 import pytest
 
@@ -13,7 +14,7 @@ from politics import Scheduler, TokenWorker
 from politics.ops.overview.control import send_commands
 from politics.ops.overview.health_check import Status, check_problems, check_recent_runs
 from politics.ops.overview.reading import read_row
-from politics.worker.agenda import SlotAgenda, tick_ms
+from politics.worker.agenda import SlotAgenda
 from politics.worker.cron.agenda import TickAgenda
 from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Every
@@ -32,8 +33,9 @@ def status_of(note):
     return check_problems([row_of(note)])[0]
 
 
+@patch("politics.worker.agenda.wall_ms", lambda: NOON_MS)
 def take_over(note, state=State.HELD, holder="other"):
-    """Return what a new process does with a record that has this note."""
+    """Return what a new process does at `NOON` with a record that has this note."""
     policy, clock = LeasePolicy(10.0), FakeClock(100.0)
     if "slot" in note:
         agenda = SlotAgenda(60.0, policy, clock, rerun=True, sticky=False)
@@ -46,7 +48,7 @@ def take_over(note, state=State.HELD, holder="other"):
 
 @pytest.fixture(params=["slot", "tick"])
 def running(request):
-    note = {"slot": 7, "left_ms": 30_000} if request.param == "slot" else {"tick": tick_ms() + 30_000}
+    note = {"slot": 7, "left_ms": 30_000} if request.param == "slot" else {"tick": NOON_MS + 30_000}
     return note | {"work": "running"}
 
 
@@ -68,7 +70,7 @@ def test_handovers_and_outages_are_not_crashes(running, state, holder):
     assert (assignment.run, assignment.note(100.0)["crashes"]) == (True, 4)
 
 
-@pytest.mark.parametrize("note", [{"slot": 7, "left_ms": -1}, {"tick": tick_ms() - 2 * HOUR_MS}], ids=["slot", "tick"])
+@pytest.mark.parametrize("note", [{"slot": 7, "left_ms": -1}, {"tick": NOON_MS - 2 * HOUR_MS}], ids=["slot", "tick"])
 def test_next_run_starts_without_crashes_but_keeps_the_alert(note):
     assignment = take_over(note | {"work": "running", "crashes": 4})
     written = assignment.note(100.0)
