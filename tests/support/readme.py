@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import secrets
 import shlex
 import sys
 
@@ -12,6 +13,7 @@ from tests.support.waiting import until
 
 README = (ROOT / "README.md").read_text()
 PROGRAMS = {"politics": [sys.executable, "-m", "politics"], "python": [sys.executable]}
+ANNOUNCED_NAME = re.compile(r'(group = "|Scheduler\("|app="|distributed://)\w+')
 
 
 @pytest.fixture
@@ -19,12 +21,12 @@ def paste(programs, tmp_path, monkeypatch):
     """Save the README's files in an empty directory, and return a function that starts one of its commands."""
     files = re.findall(r"`(\w+\.py)`:\n\n```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
     assert len(files) == README.count("```python")
+    suffix = secrets.token_hex(4)  # the reader's own copies may be running, and would meet ours over mDNS
     for name, code in files:
-        (tmp_path / name).write_text(code)
+        (tmp_path / name).write_text(ANNOUNCED_NAME.sub(rf"\g<0>-{suffix}", code))
     monkeypatch.chdir(tmp_path)
     for name in ("XDG_STATE_HOME", "HOME"):  # the default store's directory, on Linux and on macOS
         monkeypatch.setenv(name, str(tmp_path))
-    monkeypatch.delenv("POLITICS_STORE", raising=False)
     with contextlib.ExitStack() as stack:
 
         def start(command):
