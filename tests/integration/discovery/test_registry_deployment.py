@@ -38,6 +38,7 @@ def registry():
         yield registry
 
 
+@pytest.mark.multicast
 def test_each_name_has_its_own_round_robin(registry):
     with Registry(registry.app, interfaces=LOOPBACK) as second:
         for number, provider in enumerate((registry, second)):
@@ -57,6 +58,7 @@ def test_unregistering_one_name_of_an_object_keeps_the_other(registry):
         new.get("apples")
 
 
+@pytest.mark.multicast
 @pytest.mark.parametrize("ending", ["call finishes", "grace expires", "second signal"])
 def test_sigterm_withdraws_services_and_drains_calls(registry, tmp_path, ending):
     grace = "0.2" if ending == "grace expires" else "600"
@@ -75,6 +77,7 @@ def test_sigterm_withdraws_services_and_drains_calls(registry, tmp_path, ending)
         assert provider.result()[0] == 0
 
 
+@pytest.mark.multicast
 def test_secret_defaults_to_the_environment(registry, monkeypatch):
     unsigned = registry.register("Unsigned", url="http://example.com")
     monkeypatch.setenv("POLITICS_SECRET", secret := secrets.token_hex())

@@ -30,6 +30,7 @@ def registry():
         yield instance
 
 
+@pytest.mark.multicast
 def test_foreign_service_is_listed_but_never_resolves(zeroconf, registry):
     name = f"Printer{os.urandom(4).hex()}"  # other tests, and the host itself, may publish services too
     printer = ServiceInfo(
@@ -54,6 +55,7 @@ def test_foreign_service_is_listed_but_never_resolves(zeroconf, registry):
     assert "\x1b" not in shown
 
 
+@pytest.mark.multicast
 @pytest.mark.parametrize(
     ("url", "address", "port", "end"),
     [
@@ -78,6 +80,7 @@ def test_url_service_is_published_until_withdrawn(zeroconf, registry, url, addre
     assert changes.get(timeout=DEADLINE) == (ServiceStateChange.Removed, name)
 
 
+@pytest.mark.multicast
 def test_name_does_not_depend_on_the_process_and_a_second_provider_gets_another(registry):
     def names():
         return {service.port: service.name for service in registry.browse("_http._tcp") if name in service.name}

@@ -1,5 +1,7 @@
 """The README's examples run as pasted on one host. `tests/integration/platforms` repeats these tests elsewhere."""
 
+import re
+
 import pytest
 
 from tests.support import readme
@@ -13,6 +15,7 @@ def programs():
     return readme.PROGRAMS
 
 
+@pytest.mark.multicast
 def test_worker_leads_and_status_shows_it(paste, programs):
     readme.check_worker_leads_and_status_shows_it(paste, programs)
 
@@ -21,5 +24,13 @@ def test_scheduler_runs_its_job(paste):
     readme.check_scheduler_runs_its_job(paste)
 
 
+def test_pasted_programs_share_no_name_with_the_readers_copies(paste, tmp_path):
+    pasted = "".join(path.read_text() for path in tmp_path.glob("*.py"))
+    original_name = re.compile(r'["/](mailer|shop|office)["/]')
+    assert set(original_name.findall(readme.README)) == {"mailer", "shop", "office"}
+    assert original_name.findall(pasted) == []
+
+
+@pytest.mark.multicast
 def test_lookup_and_borrow(paste):
     readme.check_lookup_and_borrow(paste)

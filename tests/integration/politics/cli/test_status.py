@@ -59,6 +59,7 @@ def status_that_shows(host, *words):
     return until(lambda: host in (output := politics("status", *words).out) and output)
 
 
+@pytest.mark.multicast
 def test_prefixes_elect_separate_leaders_that_are_neither_peers_nor_split(group, old_store):
     staging = f"{old_store}?prefix=staging"
     with python(WORKER, group, old_store) as production, python(WORKER, group, staging) as staged:
@@ -75,6 +76,7 @@ def test_prefixes_elect_separate_leaders_that_are_neither_peers_nor_split(group,
             standby.stop()
 
 
+@pytest.mark.multicast
 def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, home):
     with python(WORKER, group, old_memcached.url) as leader:
         until(lambda: row_of(group)["leader"])
@@ -97,6 +99,7 @@ def test_status_without_a_store_shows_leader_and_standby(group, old_memcached, h
     assert list(home.iterdir()) == []
 
 
+@pytest.mark.multicast
 def test_restarted_store_is_not_mistaken_for_a_different_one(group):
     with Memcached() as server, Beacon() as beacon:
         before = Peer(group, "a", "web1", 1, "memcached:before the restart", store_url=server.url)
@@ -109,6 +112,7 @@ def test_restarted_store_is_not_mistaken_for_a_different_one(group):
         assert "check again" not in status_that_shows("web2", group, "--store", server.url)
 
 
+@pytest.mark.multicast
 def test_flushed_store_is_not_mistaken_for_a_different_one(group, monkeypatch):
     with Memcached() as server, Beacon() as beacon:
         store = ("--store", server.url)
@@ -140,6 +144,7 @@ def test_group_status_allows_for_standbys_that_it_cannot_see(group, home, monkey
     assert [problem.reason for problem in Group(group, store=url).status().problems] == ["leaderless"]
 
 
+@pytest.mark.multicast
 def test_status_never_connects_to_an_announced_store(group):
     with socket.create_server(("127.0.0.1", 0)) as server, Beacon() as beacon:
         url = f"memcached://127.0.0.1:{server.getsockname()[1]}"
@@ -190,6 +195,7 @@ def test_store_error_is_printed_once():
         assert frames.count("refused") <= frames.count("store: ")
 
 
+@pytest.mark.multicast
 def test_unreachable_store_exits_with_0_if_members_are_discovered(group):
     store = f"memcached://127.0.0.1:{free_port()}"
 
@@ -213,7 +219,12 @@ def test_watch_picks_up_a_file_that_is_created_later(group, home):
 
 
 @pytest.mark.parametrize(
-    ("multicast", "ending"), [(True, signal.SIGTERM), (True, signal.SIGKILL), (False, signal.SIGTERM)]
+    ("multicast", "ending"),
+    [
+        pytest.param(True, signal.SIGTERM, marks=pytest.mark.multicast),
+        pytest.param(True, signal.SIGKILL, marks=pytest.mark.multicast),
+        (False, signal.SIGTERM),
+    ],
 )
 def test_watch_peers_reports_joins_and_leaves(group, old_memcached, monkeypatch, multicast, ending):
     if not multicast:

@@ -97,6 +97,7 @@ def row(group: str, *options: str, members: int = 1) -> dict[str, Any]:
     return only
 
 
+@pytest.mark.multicast
 def test_killed_leader_expires_although_its_forked_child_lives(group: str, old_store: str) -> None:
     with listening() as discovered, python(FORKING, group, old_store) as leader:
         assert leader.line("child hears") == "child hears ()"
@@ -118,6 +119,7 @@ def test_killed_leader_expires_although_its_forked_child_lives(group: str, old_s
             os.kill(child, signal.SIGKILL)
 
 
+@pytest.mark.multicast
 def test_peers_lists_other_running_members_of_the_group(group: str, worker: Callable[..., TokenWorker]) -> None:
     one, two = (worker(group=group, store="memory://peers") for _ in range(2))
     worker(group=f"{group}+", store="memory://peers")
@@ -149,6 +151,7 @@ def test_stop_withdraws_from_the_store_before_returning(
         assert announced() == 0
 
 
+@pytest.mark.multicast
 def test_graceful_handover_does_not_wait_for_the_next_poll(make_stage: MakeStage, tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/store.db"
     with contextlib.closing(open_register(store)) as register:
@@ -166,6 +169,7 @@ def test_graceful_handover_does_not_wait_for_the_next_poll(make_stage: MakeStage
         until(lambda: leader.pid not in pids(discovered()), "the goodbye")
 
 
+@pytest.mark.multicast
 def test_split_is_reported_by_both_workers_and_by_status_and_doctor(group: str, tmp_path: Path) -> None:
     one, other = (f"sqlite:///{tmp_path}/{name}.db" for name in ("one", "other"))
     with python(WORKER, LONG, group, one) as first, python(WORKER, LONG, group, other) as second:
@@ -184,6 +188,7 @@ def test_split_is_reported_by_both_workers_and_by_status_and_doctor(group: str, 
         assert [process.lines.count(process.line("ERROR")) for process in (first, second)] == [1, 1]
 
 
+@pytest.mark.multicast
 def test_store_restart_is_not_reported_as_a_split(
     group: str, own_memcached: Memcached, worker: Callable[..., TokenWorker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -201,6 +206,7 @@ def test_store_restart_is_not_reported_as_a_split(
         assert [line for process in (first, second) for line in process.lines if "SPLIT" in line] == []
 
 
+@pytest.mark.multicast
 def test_unannounced_worker_leads_but_has_no_peers(group: str, worker: Callable[..., TokenWorker]) -> None:
     elected = threading.Event()
 
@@ -234,6 +240,7 @@ def test_missing_multicast_logs_one_warning_and_the_election_continues(group: st
     assert ["203.0.113.1" in line for line in warnings] == [True]
 
 
+@pytest.mark.multicast
 def test_announcing_resumes_after_an_internal_error(
     group: str, worker: Callable[..., TokenWorker], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -259,6 +266,7 @@ def test_announcing_resumes_after_an_internal_error(
     assert "in failing" in caplog.text
 
 
+@pytest.mark.multicast
 def test_hanging_identity_request_does_not_block_the_worker(group: str, worker: Callable[..., TokenWorker]) -> None:
     release = threading.Event()
 
@@ -277,6 +285,7 @@ def test_hanging_identity_request_does_not_block_the_worker(group: str, worker: 
         release.set()
 
 
+@pytest.mark.multicast
 def test_status_lists_discovered_groups_with_any_store(group: str, old_memcached: Memcached) -> None:
     with python(WORKER, "5", group, old_memcached.url, old_memcached.url) as process:
         process.line(f"{group}+: elected leader")
