@@ -17,9 +17,9 @@ def strip_quotes(text: str) -> str:
     return text
 
 
-def read_variable(name: str, default: str = "") -> str:
-    """Return a variable without surrounding quotes and spaces, or `default` if it is unset."""
-    return strip_quotes(os.environ.get(name, default)).strip()
+def read_variable(name: str) -> str:
+    """Return a variable without surrounding quotes and spaces, or "" if it is unset."""
+    return strip_quotes(os.environ.get(name, "")).strip()
 
 
 def warn_about_literal_secret(name: str, secret: str) -> None:

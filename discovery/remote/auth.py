@@ -85,7 +85,7 @@ def configured_key(setting: KeySetting) -> SharedKey | None:
     if setting is not None:
         return None if setting in ("", b"") else SharedKey(setting)
     key = os.environ.get("POLITICS_SHARED_KEY")
-    mode = read_variable("POLITICS_SHARED_KEY_MODE", "required")
+    mode = read_variable("POLITICS_SHARED_KEY_MODE") or "required"
     fallbacks = _configured_fallbacks()
     if key is None:
         if fallbacks:

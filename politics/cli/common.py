@@ -19,8 +19,9 @@ from rich.text import Text
 from discovery.signals import SignalQueue
 from election import Register, StoreUnavailable
 from election.clock import SystemClock
-from election.stores import redacted
+from election.stores import shown_url
 from election.stores.notices import default_store_notice
+from politics.runtime.terminal_size import replace_zero_size
 from politics.settings import default_store, find_store
 
 
@@ -47,6 +48,7 @@ class _Console(Console):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(markup=False, emoji=False, highlight=False, **options)
+        replace_zero_size(self)
 
     @property
     def is_screen(self) -> bool:
@@ -222,14 +224,14 @@ def join_servers(servers: list[str] | None) -> str | None:
 
 def store_address(store: str | None, servers: list[str] | None) -> str:
     """Return the configured store's address for display, with the password redacted."""
-    return str(redacted(store or join_servers(servers) or default_store()))
+    return str(shown_url(store or join_servers(servers) or default_store()))
 
 
 def store_options(store: str | None, servers: list[str] | None) -> str:
     """Return the options that select this store, with a leading space, for use in a suggested command."""
     options = ""
     if store:
-        options += f" --store {quote(str(redacted(store)))}"
+        options += f" --store {quote(str(shown_url(store)))}"
     if servers:
         options += f" --servers {quote(','.join(servers))}"
     return options

@@ -36,9 +36,9 @@ class RegistryOptions:
     servers: ServersOption = None
     ring: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Use this ring instead of mDNS.")] = None
     secret: Annotated[
-        str,
+        str | None,
         typer.Option(envvar="POLITICS_SECRET", help="The secret that signs announcements. Unsigned ones are ignored."),
-    ] = ""
+    ] = None  # also if the variable is empty, so that `Registry` reads it and warns
     interface: Annotated[
         list[str] | None,
         typer.Option(
@@ -69,16 +69,16 @@ def open_registry(options: RegistryOptions, timeout: float | None = None, tls: T
         StoreUnavailable: the store is unreachable.
     """
     ring = options.ring
-    secret = options.secret
     if ring is not None:
-        with Client(tls=tls, shared_key=Protection(None, secret, None, tls).ring_key) as client:
+        ring_key = Protection(shared_key=None, secret="", access=None, tls=tls).ring_key
+        with Client(tls=tls, shared_key=ring_key) as client:
             RingFinger([ring], client=client).lookup_ring_any(RING_TIMEOUT_SECONDS)
     with contextlib.ExitStack() as stack:
         store = stack.enter_context(existing_register(options.store, options.servers)) if options.uses_store else None
         if store:
             store.identity()  # raises now if the store is unreachable
         registry = Registry(
-            store=store, ring=ring, secret=secret, interfaces=options.interfaces, timeout=timeout, tls=tls
+            store=store, ring=ring, secret=options.secret, interfaces=options.interfaces, timeout=timeout, tls=tls
         )
         stack.callback(registry.close)
         yield registry  # it starts on first use, so calling a borrowed address needs no discovery

@@ -24,7 +24,7 @@ LEASE_TITLES = ("lease", "iteration", "fence", "renewed")
 OMISSION_NOTE_LINES = 2
 """The room for the note that counts the groups that do not fit on the screen. It may wrap."""
 COLOURS = {Severity.OK: "green", Severity.WARNING: "yellow", Severity.CRITICAL: "red"}
-_LOCAL_STORE_URL = r"(sqlite|memory):|[a-z+]+://(/|localhost\b|127\.|\[::1\])"
+_LOCAL_STORE_URL = r"(sqlite|memory):|[\w+.-]+://(/|localhost\b|127\.|\[::1\])"
 """Matches a store that only its own host can reach: a file, memory, a Unix socket or a loopback address."""
 
 

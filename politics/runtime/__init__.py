@@ -29,4 +29,5 @@ Hints for users:
 - `validation.py`, `familiar_names.py` and `ignored_settings.py` find mistakes in a worker's class and settings.
 - `sigterm_handler.py` warns when `process` replaces the application's SIGTERM handler.
 - `reloader.py` warns of a development server's reloader, `takeovers.py` logs a failover, and `stack.py` reads stacks.
+- `terminal_size.py` keeps output visible under `COLUMNS=0`.
 """

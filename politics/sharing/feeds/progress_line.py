@@ -26,6 +26,8 @@ def show_progress(coordinator: FeedCoordinator, name: str, enabled: bool) -> Ite
     from rich.progress import Progress, ProgressColumn, SpinnerColumn, Task, TimeElapsedColumn
     from rich.text import Text
 
+    from politics.runtime.terminal_size import replace_zero_size
+
     first = coordinator.status()["done"]
 
     class Done(ProgressColumn):
@@ -35,7 +37,9 @@ def show_progress(coordinator: FeedCoordinator, name: str, enabled: bool) -> Ite
             total = f" of {status['items']:,}" if status["items"] else ""  # unknown until the source is exhausted
             return Text(f"{name}: {status['done']:,}{total} items done, {rate:,.0f}/s, workers: {len(status['hands'])}")
 
-    with Progress(SpinnerColumn(), Done(), TimeElapsedColumn(), console=Console(stderr=True)) as display:
+    console = Console(stderr=True)
+    replace_zero_size(console)
+    with Progress(SpinnerColumn(), Done(), TimeElapsedColumn(), console=console) as display:
         if first:
             display.console.print(Text(f"{name}: resuming after {first:,} finished items"))
         display.add_task(name, total=None)

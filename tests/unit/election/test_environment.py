@@ -34,6 +34,13 @@ def test_plain_settings_keep_their_value(form: str, monkeypatch: pytest.MonkeyPa
     assert configured_key(None) == SharedKey(KEY, required=False)
 
 
+@pytest.mark.parametrize("mode", ["", '""', " "])
+def test_empty_mode_requires_the_key(mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("POLITICS_SHARED_KEY", KEY)
+    monkeypatch.setenv("POLITICS_SHARED_KEY_MODE", mode)
+    assert configured_key(None) == SharedKey(KEY, required=True)
+
+
 @each_form
 def test_urls_select_the_same_store(form: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     databases = [f"sqlite:///{tmp_path}/app.db", "postgresql://localhost/shop", "mysql://localhost/shop"]

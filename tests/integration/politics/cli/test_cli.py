@@ -24,7 +24,7 @@ from politics.cli.status import SHOW_ALL_LIMIT, GroupPoller
 from tests.support import commands, warm
 from tests.support.harness import MakeStage
 from tests.support.overview import leave_locks
-from tests.support.processes import read_proc
+from tests.support.processes import read_proc, running
 from tests.support.programs.token_worker import now
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE, SOON, until
@@ -465,6 +465,19 @@ def test_demo_continues_after_its_leader_has_stalled(command: Start) -> None:
 def is_worker_without_fast_failover(pid: int) -> bool:
     arguments = read_proc(Path(f"/proc/{pid}/cmdline"))
     return "demo.worker" in arguments and "--fast-failover" not in arguments
+
+
+@pytest.mark.nightly
+def test_demo_ignores_its_callers_settings_but_follows_their_colors() -> None:
+    names = ("SHARED_KEY", "SHARED_KEY_MODE", "SECRET", "STORE", "HEARTBEAT", "INTERFACES")
+    invalid = [f"POLITICS_{name}=?" for name in names]
+    # `env` starts a new interpreter. A warm one has already read the key and the colors.
+    with running("env", *invalid, "FORCE_COLOR=1", "TTY_COMPATIBLE=1", "TERM=xterm", POLITICS, "demo") as demo:
+        status, output = demo.result(2 * DEADLINE)
+    assert status == 0, output
+    assert "printed report.pdf" in output
+    assert "\x1b[" in output
+    assert "\N{REPLACEMENT CHARACTER}" not in output
 
 
 def test_demo_runs_to_completion(command: Start, workdir: Path) -> None:

@@ -365,8 +365,9 @@ with feed("numbers", range(10**9), store=sys.argv[1]) as numbers:
 """
 
 
-def test_terminal_shows_progress_and_ctrl_c_exits(old_store: str) -> None:
-    with terminal(sys.executable, "-c", PROGRAM, old_store) as shown:
+@pytest.mark.parametrize("size", [{}, {"COLUMNS": "0", "LINES": "0"}], ids=["unset", "zero"])
+def test_terminal_shows_progress_and_ctrl_c_exits(old_store: str, size: dict[str, str]) -> None:
+    with terminal(sys.executable, "-c", PROGRAM, old_store, env=size) as shown:
         until(lambda: re.search(r"numbers: [1-9][\d,]* items done, [\d,]+/s, workers: 1", shown.text))
         shown.type("\x03")
         shown.see("KeyboardInterrupt")
