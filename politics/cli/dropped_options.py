@@ -1,5 +1,6 @@
 """Finds the options of `politics run` that a worker's own constructor has accepted, but not passed on."""
 
+import inspect
 from collections.abc import Mapping
 from typing import Any
 
@@ -19,10 +20,20 @@ def dropped_options(worker: _Worker, options: Mapping[str, Any]) -> list[str]:
     """Return the `options` that did not reach a new worker's base class, unless the worker uses their value anyway."""
     if worker._settings_in_use is None:  # it has not called `super().__init__()`, which its start reports
         return []
-    passed_on = worker._politics_given_options
-    if passed_on & _STORE_OPTIONS:  # the constructor may have turned one into the other
-        passed_on |= _STORE_OPTIONS
+    given = worker._politics_given_options
+    # A constructor that names an option and assigns its setting may derive one from the other, as by adding a prefix.
+    parameters = inspect.signature(type(worker).__init__).parameters
+    assigned = _with_both_store_options(given.assigned)
+    derived = {name for name in parameters if name in assigned and not _was_assigned_too_late(worker, name)}
+    passed_on = _with_both_store_options(given.passed) | derived
     return [name for name, value in options.items() if name not in passed_on and not _is_in_use(worker, name, value)]
+
+
+def _with_both_store_options(names: frozenset[str]) -> frozenset[str]:
+    """Count `store` and `servers` as one setting, because a constructor may turn one into the other."""
+    if names & _STORE_OPTIONS:
+        return names | _STORE_OPTIONS
+    return names
 
 
 def _is_in_use(worker: _Worker, name: str, value: Any) -> bool:

@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, get_args
 
 from election import BadPolicy, Candidate, Register
 from election.durations import Duration
@@ -18,6 +18,15 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., object])
 
 
+class GivenOptions(NamedTuple):
+    """The names of the settings that have reached our constructor."""
+
+    passed: frozenset[str] = frozenset()
+    """As keyword arguments."""
+    assigned: frozenset[str] = frozenset()
+    """As attributes that a subclass has set before `super().__init__()`."""
+
+
 class Member:
     """Base class for workers that belong to a group. Settings are class attributes, overridden by keyword arguments."""
 
@@ -29,8 +38,7 @@ class Member:
     announce: bool = True
     _politics_life_cycle: Any = None
     _politics_register: Register
-    _politics_given_options: frozenset[str] = frozenset()
-    """The keyword arguments that have reached our constructor."""
+    _politics_given_options: GivenOptions = GivenOptions()
 
     def peers(self) -> tuple[Peer, ...]:
         """Return the last known state of the group's other members. These are hints, not authoritative.
@@ -106,11 +114,12 @@ def set_options(worker: Member, options: Mapping[str, Any], known: type) -> set[
         advice = advise_on_keywords(options, names) or f"Supported: {', '.join(names)}"
         raise TypeError(f"Unknown option {', '.join(unknown)}. {advice}")
     given = {name: value for name, value in options.items() if value is not None}
+    assigned = frozenset(name for name in names if name in vars(worker))
+    worker._politics_given_options = GivenOptions(frozenset(given), assigned)
     if given.keys() & {"servers", "store"}:  # both configure the store, so either argument overrides both
         worker.servers = worker.store = None
     for name, value in given.items():
         setattr(worker, name, value)
-    worker._politics_given_options = frozenset(given)
     return set(given)
 
 

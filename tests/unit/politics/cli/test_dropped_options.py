@@ -81,3 +81,45 @@ def test_store_that_the_environment_names_too_is_not_named(flags_named, monkeypa
 def test_assignment_after_the_constructor_counts_only_if_it_has_an_effect(flags_named):
     options = {"store": URL, "lease_ttl": 5.0, "sticky": True}
     assert flags_named(options, after=options) == ["--store", "--lease-ttl"]
+
+
+class Derives(TokenWorker):
+    group = "mailer"
+
+    def __init__(self, store=URL, lease_ttl=5.0, sticky=False, **_options):
+        self.store = f"{store}?prefix=shop"
+        self.lease_ttl = 2 * lease_ttl
+        self.sticky = sticky and lease_ttl > 60
+        self.grace = 1.0
+        super().__init__()
+
+
+class Inherits(Derives):
+    pass
+
+
+class DerivesStoreFromServers(ShardWorker):
+    def __init__(self, servers):
+        self.store = f"memcached://{servers}?prefix=shop"
+        super().__init__(group="mailer", shards=1)
+
+
+class OnlyNames(TokenWorker):
+    def __init__(self, store=None, sticky=False, lease_ttl=None):
+        super().__init__(group="mailer")
+        self.lease_ttl = lease_ttl
+
+
+@pytest.mark.parametrize(
+    ("cls", "options", "flags"),
+    [
+        (Derives, {"store": URL, "lease_ttl": 4.0, "sticky": True}, []),
+        (Derives, {"servers": "localhost:2", "grace": 3.0}, ["--servers", "--grace"]),
+        (Inherits, {"store": URL}, []),
+        (DerivesStoreFromServers, {"servers": "localhost:1"}, []),
+        (OnlyNames, {"store": URL, "sticky": True, "lease_ttl": 4.0}, ["--store", "--sticky", "--lease-ttl"]),
+    ],
+)
+def test_named_parameter_counts_if_its_setting_is_assigned_in_time(own_log, cls, options, flags):
+    _make(cls, "mailer.py", options)
+    assert re.findall(r"--[\w-]+", own_log.text) == flags
