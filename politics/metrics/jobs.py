@@ -1,5 +1,7 @@
 """`JobMetrics`: the metrics of `politics work`."""
 
+from collections.abc import Callable
+
 from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from politics.metrics.families import DURATION_BUCKETS_SECONDS
@@ -31,3 +33,16 @@ class JobMetrics:
         result = "done" if done else "failed"
         self._jobs.labels(task, result).inc()
         self._duration.labels(task, result).observe(seconds)
+
+
+class JobMetricsWithReadiness(JobMetrics):
+    """`JobMetrics` that fail `/readyz` while `reaches_database` returns False. It must not block."""
+
+    def __init__(self, reaches_database: Callable[[], bool]) -> None:
+        super().__init__()
+        self._reaches_database = reaches_database
+
+    @property
+    def store_reachable(self) -> bool:  # type: ignore[override]
+        """Whether the worker reaches its database."""
+        return self._reaches_database()

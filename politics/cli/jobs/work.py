@@ -24,6 +24,7 @@ from politics.runtime.daemon import LifeCycleFactory, process
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs import BadJob, Jobs, JobWorker
     from politics.jobs.tasks.crew import work_as_child, worker_processes
+    from politics.jobs.tasks.worker import reaches_database
 
 if TYPE_CHECKING:
     from politics.metrics import JobMetrics
@@ -103,7 +104,7 @@ def work(
         worker = JobWorker(jobs, names, concurrency=concurrency or 10, grace=grace, alone=bool(processes))
     except BadJob as exc:
         raise typer.BadParameter(str(exc)) from exc
-    metrics = None if metrics_port is None else _new_metrics()
+    metrics = None if metrics_port is None else _new_metrics(worker)
     if metrics:
         worker.on_end = lambda result: metrics.see(*result)
     begin: LifeCycleFactory
@@ -160,8 +161,10 @@ def work_alone(
     work_as_child(load_with_logging, queues, grace, result_fd, crew)
 
 
-def _new_metrics() -> JobMetrics:
+def _new_metrics(worker: JobWorker) -> JobMetrics:
     require_metrics_extra()
-    from politics.metrics import JobMetrics
+    from politics.metrics.jobs import JobMetrics, JobMetricsWithReadiness
 
-    return JobMetrics()
+    if worker.alone:  # with --processes, only the children claim jobs
+        return JobMetrics()
+    return JobMetricsWithReadiness(lambda: reaches_database(worker))

@@ -6,6 +6,7 @@ import re
 import signal
 import sys
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -19,6 +20,8 @@ from politics.jobs import Jobs, JobWorker, NoResult, current_job
 from politics.jobs.admin import JobAdmin
 from tests.support.other_platforms import elsewhere
 from tests.support.processes import ROOT, Process, alive, running
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, until
 
 
@@ -119,6 +122,35 @@ def test_timeout_kills_the_child_but_not_the_worker(site: Site) -> None:
 
     until(lambda: 'politics_jobs_total{result="done",task="whoami"} 1.0' in metrics())
     assert 'politics_jobs_total{result="failed",task="hang"} 1.0' in metrics()
+    assert http_status(worker, "/readyz") == 200
+
+
+def http_status(worker: Process, path: str) -> int:
+    (port,) = re.findall(r"metrics on port (\d+)", worker.line("metrics on port"))
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=DEADLINE) as response:
+            return int(response.status)
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code
+
+
+@pytest.mark.xdist_group("jobs")
+def test_worker_is_ready_only_while_its_database_answers(site: Site, postgresql: PostgreSQLServer) -> None:
+    with Proxy(postgresql.port) as proxy:
+        with proxy.holding(proxy.answers):
+            url = postgresql.url.replace(f":{postgresql.port}", f":{proxy.port}")
+            worker = site.work("--queues", "readiness", "--metrics-port", 0, env={"JOBS": url})
+            until(lambda: http_status(worker, "/healthz") == 200)
+            assert http_status(worker, "/readyz") == 503
+        until(lambda: http_status(worker, "/readyz") == 200)
+
+        proxy.refuse()
+        proxy.cut()
+        until(lambda: http_status(worker, "/readyz") == 503)
+        assert http_status(worker, "/healthz") == 200
+        proxy.accept()
+        until(lambda: http_status(worker, "/readyz") == 200)
 
 
 EXPORTER = """
