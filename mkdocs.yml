@@ -63,6 +63,7 @@ nav:
           - etcd: docs/store-etcd.md
           - ZooKeeper: docs/store-zookeeper.md
           - Restore, clone or clean up a store: docs/store-operations.md
+          - Write a custom store: docs/custom-stores.md
       - Monitor and troubleshoot:
           - Health checks, alerts, logs and the dashboard: docs/monitoring.md
           - Run history and tracing: docs/history.md

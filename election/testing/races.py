@@ -161,7 +161,10 @@ def overtake_paused_writer(register: Register, name: str, pauses: int) -> None:
     update_seconds = min(durations)
 
     with contextlib.closing(ForkedCheck(keep_writing)) as child:
+        enough_at = time.monotonic() + PATIENCE_SECONDS
         for _ in range(pauses):
+            if time.monotonic() > enough_at:  # on a distant store, all the pauses would take minutes
+                break
             wait_for_write_by(child)
             time.sleep(random.uniform(0, update_seconds))
             with child.paused(MIN_PAUSE_SECONDS + 3 * update_seconds), contextlib.suppress(StoreUnavailable):
