@@ -1,10 +1,13 @@
-"""A custom register need not be hashable."""
+"""A custom register needs only `read` and `swap`, and need not be hashable."""
 
 from dataclasses import dataclass, field
 
-from election import Lock, Register
+import pytest
+
+from election import Lock, Register, open_register
 from election.stores.memory import MemoryRegister
 from politics import Scheduler, TokenWorker
+from tests.support.plugin_store import Minimal
 from tests.support.waiting import until
 
 
@@ -54,3 +57,44 @@ def test_workers_run_on_a_dataclass_register():
             until(lambda: len(ran) == 2, "both jobs")
     finally:
         worker.stop()
+
+
+def test_defaults_promise_nothing(tmp_path):
+    store = Minimal(f"acme://{tmp_path}/cells")
+    assert store.shard("a") is store
+    assert store.remembers(0) is False
+    assert store.names() is None
+
+
+def test_default_identity_lasts_as_long_as_the_data(tmp_path):
+    store = Minimal(f"acme://{tmp_path}/cells")
+    identity = store.identity()
+    assert Minimal(store.url).identity() == identity
+    (tmp_path / "cells").unlink()
+    assert store.identity() != identity
+
+
+@pytest.mark.parametrize("method", ["read", "swap"])
+def test_missing_method_is_named(monkeypatch, method):
+    monkeypatch.delattr(Custom, method)
+    with pytest.raises(NotImplementedError, match=method), Lock("backup", store=Custom(), timeout=0):
+        pass
+
+
+class Wrapper(Register):
+    def __init__(self, inner):
+        self.inner = inner
+        self.read = inner.read
+        self.swap = inner.swap
+
+    def __getattr__(self, name):
+        return getattr(self.inner, name)
+
+
+def test_wrapper_has_the_identity_of_the_wrapped_store():
+    inner = open_register("memory://?prefix=staging")
+    assert Wrapper(inner).identity() == inner.identity()
+
+
+def test_wrapper_of_several_servers_has_no_identity():
+    assert Wrapper(open_register("memcached://localhost:1,localhost:2")).identity() == ""

@@ -48,3 +48,12 @@ def test_a_scheduler_is_retired_only_once_it_has_stopped(old_store, replaces_a_w
     assert run("forget", "shop", "--yes").status == 0
     assert "shop/bill" not in run("status", "--json").out
     assert "retired" in run("forget", "shop", "--yes").said
+
+
+def test_closed_standard_input_needs_yes(old_store, monkeypatch):
+    with contextlib.closing(open_register(old_store)) as register:
+        register.swap("mailer", b"unreadable", None)
+    monkeypatch.setattr("sys.stdin", None)  # as Python sets it after `<&-`
+    result = politics("forget", "mailer", "--store", old_store)
+    assert result.status == 2
+    assert "--yes" in result.said
