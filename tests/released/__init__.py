@@ -30,6 +30,7 @@ RELEASED = (
     "e07a392d",
     "24183e39",
     "05d0c5b3",
+    "d0659020",
 )
 """The released commits, oldest first."""
 

@@ -49,6 +49,7 @@ RUN = {
         "integration/examples/test_readme",
         "integration/examples/test_remote_examples",
     ],
+    "d0659020": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -117,6 +118,7 @@ TEST_PATCHES = {
     "e07a392d": {},
     "24183e39": {},
     "05d0c5b3": {},
+    "d0659020": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
