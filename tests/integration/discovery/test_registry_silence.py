@@ -13,7 +13,7 @@ from math import inf
 import pytest
 
 from discovery import Registry, RingServer
-from discovery.errors import ConnectionLost, LoanLost, ServiceNotFound
+from discovery.errors import ConnectionLost, LoanLost, ServiceNotFound, ServiceOnLoan
 from discovery.registry import hangs, recheck
 from discovery.registry.lending import waiter
 from discovery.remote import Client, Server, address_of, within
@@ -126,6 +126,17 @@ def test_borrower_gives_up_on_a_late_answer_and_the_device_returns_to_the_pool(s
         lab.threads.submit(lab.borrow, 0.5).result(SOON)
     lab.rig.release()
     lab.borrow(DEADLINE)
+
+
+@pytest.mark.parametrize("timeout", [0, 5], ids=["gives up", "queues again"])
+def test_slow_owner_is_blamed_instead_of_the_borrower(start_lab, monkeypatch, timeout):
+    monkeypatch.setattr(waiter, "CONFIRM_TIMEOUT_SECONDS", 3)
+    lab = start_lab()
+    lab.rig.delay_answer_of("renew")
+    loan = lab.registry.borrow(lab.url, ttl=3600, timeout=timeout, holder="station 4")
+    with pytest.raises(ServiceOnLoan, match="did not respond") as caught, loan:
+        pass
+    assert "station 4" not in str(caught.value)
 
 
 def test_late_answer_to_a_return_does_not_hold_up_the_borrower(start_lab):
