@@ -11,7 +11,7 @@ import pytest
 
 from discovery import Registry
 from discovery.errors import BadTime, ConnectionLost
-from discovery.registry import shutdown
+from discovery.registry import finder, shutdown
 from tests.support.processes import python
 from tests.support.waiting import DEADLINE, until
 
@@ -163,6 +163,28 @@ def test_serve_forever_returns_although_the_method_that_closed_it_goes_on(provid
     serving = threads.submit(provider.serve_forever)
     until(lambda: provider._signals)
     assert caller.lookup(provider.register("Stop", stop, shared=True), timeout=DEADLINE)() == "stopped"
+
+
+def test_idle_caller_waits_for_the_method_that_closed_its_registry(tmp_path, monkeypatch):
+    probe_results = []
+    responds = finder.responds
+
+    def probe(*args):
+        probe_results.append(responds(*args))
+        return probe_results[-1]
+
+    def stop():
+        provider.close()
+        until(lambda: probe_results.count(False) >= 2, "the caller to outlast a failed probe")
+        return "stopped"
+
+    monkeypatch.setattr(finder, "responds", probe)
+    monkeypatch.setattr(finder, "CLOSING_CALL_SECONDS", DEADLINE)
+    store = f"sqlite:///{tmp_path}/board.db"
+    with Registry("shop", store=store, heartbeat=1) as provider, Registry(store=store, heartbeat=1) as caller:
+        proxy = caller.lookup(provider.register("Stop", stop, shared=True), timeout=DEADLINE)
+        monkeypatch.setattr(caller._client._pool, "silence", lambda server: math.inf)  # as after a long idle time
+        assert proxy() == "stopped"
 
 
 def test_task_that_outlives_its_call_counts_the_next_call_on_that_connection(provider, caller, threads, orders, caplog):
