@@ -1,5 +1,6 @@
 """The ring transport: duplicate tuples, outages and reconnects."""
 
+import enum
 import secrets
 import threading
 from collections.abc import Iterator
@@ -70,6 +71,18 @@ def test_service_survives_deletion_of_a_duplicate_tuple(server: RingServer, app:
             ("added", "Later"),
             ("removed", "Greeter"),
         ]
+
+
+@pytest.mark.parametrize("make_enum", [enum.StrEnum, partial(enum.Enum, type=str)], ids=["StrEnum", "str, Enum"])
+def test_string_enums_are_announced_by_value(server, app, make_enum, monkeypatch):
+    monkeypatch.setenv("POLITICS_SECRET", "the signature must cover the values too")
+    words = make_enum("Words", {"APP": app, "GREETER": "Greeter", "ZONE": "zone", "EUROPE": "eu"})
+    with registry(server, words.APP) as provider, registry(server) as client:
+        provider.register(words.GREETER, Greeter(), metadata={words.ZONE: words.EUROPE})
+        provider.register("Later", url="later")
+        with client.borrow(f"distributed://{app}/Greeter?zone=eu", timeout=DEADLINE) as greeter:
+            assert greeter.greet() == "hi"
+        assert client.lookup(f"distributed://{app}/Later", timeout=DEADLINE) == "later"
 
 
 def test_each_revision_is_written_once(server: RingServer, app: str) -> None:
