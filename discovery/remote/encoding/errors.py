@@ -142,9 +142,10 @@ def _format_traceback(error: BaseException) -> str:
 def unpack_error(body: list[Any]) -> Exception:
     """Rebuild a received exception, falling back to `RemoteError`."""
     name, message, payload, trace = body
-    error = _rebuild(text_of(name), payload) or RemoteError(name, text_of(message), text_of(trace))
-    if text_of(trace):
-        error.add_note(f"Remote traceback:\n{trace.rstrip()}")
+    error = _rebuild(text_of(name), payload, text_of(trace))
+    if not error:
+        error = RemoteError(name, text_of(message), trace)
+        _add_traceback(error, trace)
     module, _, qualname = name.partition(".")
     is_unknown_script_class = type(error) is RemoteError and module == "__main__"
     if is_unknown_script_class and qualname in {cls.__qualname__ for cls in registered_classes.values()}:
@@ -152,8 +153,8 @@ def unpack_error(body: list[Any]) -> Exception:
     return error
 
 
-def _rebuild(name: str, payload: Any) -> Exception | None:
-    """Rebuild an exception, or return None if its class is unknown or rejects the arguments."""
+def _rebuild(name: str, payload: Any, trace: str) -> Exception | None:
+    """Rebuild an exception, or return None if its class is unknown, or rejects the arguments or the traceback."""
     error_class = _ERRORS.get(name) or registered_classes.get(name)
     if error_class is None or not issubclass(error_class, Exception) or payload is None:
         return None
@@ -162,12 +163,18 @@ def _rebuild(name: str, payload: Any) -> Exception | None:
         error = rebuild_error(error_class, args)
         for attribute, value in attributes.items():
             _restore_attribute(error, name, attribute, value)
+        _add_traceback(error, trace)  # fails if `__getattr__` needs an omitted attribute, as in urllib's `HTTPError`
         if isinstance(error, UnicodeDecodeError | UnicodeEncodeError | UnicodeTranslateError):
             # Printing one with an invalid position would make Python read past the end of its string.
             return error if 0 <= error.start <= error.end <= len(error.object) else None
     except Exception:  # noqa: BLE001 - the arguments are untrusted
         return None
     return error
+
+
+def _add_traceback(error: Exception, trace: str) -> None:
+    if trace:
+        error.add_note(f"Remote traceback:\n{trace.rstrip()}")
 
 
 def _restore_attribute(error: Exception, name: str, attribute: str, value: Any) -> None:

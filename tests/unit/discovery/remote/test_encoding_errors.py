@@ -1,9 +1,12 @@
-"""Exceptions that are part of a cycle keep their class, and are encoded in proportion to their size."""
+"""Exceptions that are part of a cycle, and those that cannot be rebuilt."""
 
 import dataclasses
+import io
+import urllib.error
 
 import pytest
 
+from discovery.errors import RemoteError
 from discovery.remote.encoding import Codec, by_value
 
 CODEC = Codec(lambda value: None, str)
@@ -53,3 +56,35 @@ def test_shared_attribute_outside_a_cycle_arrives_each_time():
     error = ValueError("no")
     error.report = Report([KeyError("a")])
     assert [len(arrived.report.errors) for arrived in CODEC.loads(CODEC.dumps([error] * 3))] == [1, 1, 1]
+
+
+@by_value
+class UpstreamError(urllib.error.HTTPError):
+    """It looks up missing attributes in its file, which cannot be sent."""
+
+
+@by_value
+@dataclasses.dataclass(frozen=True)
+class FrozenError(Exception):
+    reason: str
+
+
+def raise_and_send(error):
+    with pytest.raises(type(error)):
+        raise error
+    return CODEC.loads(CODEC.dumps(error))
+
+
+def test_error_that_needs_an_unsendable_attribute_arrives_as_a_remote_error():
+    with UpstreamError("http://www.example.com", 404, "Not Found", {}, io.BytesIO()) as error:
+        arrived = raise_and_send(error)
+    assert type(arrived) is RemoteError
+    assert arrived.type_name.endswith("UpstreamError")
+    assert "HTTP Error 404: Not Found" in str(arrived)
+    assert "raise_and_send" in arrived.remote_traceback
+
+
+def test_error_that_refuses_the_remote_traceback_arrives_as_a_remote_error():
+    arrived = raise_and_send(FrozenError("sold out"))
+    assert type(arrived) is RemoteError
+    assert "sold out" in str(arrived)
