@@ -456,8 +456,9 @@ def _take_redeliveries(queue: Queue, subscriptions: Subscriptions, take: Callabl
     while message := take(cancel_if_new=True):
         if queue_of(message) == queue.name and not message.delivery_info["redelivered"]:
             if subscriptions.has(queue.name):
-                # The handler has settled the message itself, so the next one is on its way. Cancel while we hold that.
-                # This is the exception, because without a subscription we no longer keep a new leader waiting.
+                # The handler has settled the message itself, so RabbitMQ is already sending the next one. Take that
+                # one too, and cancel the subscription before its handler can do the same. Normally we cancel only after
+                # the handler, because our subscription is what keeps a new leader from consuming in the meantime.
                 take(cancel_first=True)
             return
 
