@@ -8,6 +8,8 @@ SEEDED := --hypothesis-seed $(or $(SEED),0)
 # Many containers set this. Every process would then compile pytest and its plugins again.
 unexport PYTHONDONTWRITEBYTECODE
 MYSQL ?= 8.4
+MONGODB ?= 8.3
+MONGOD ?= .venv/mongodb-$(MONGODB)/bin/mongod
 KUBERNETES ?= 1.34
 CONDA_PYTHON ?= 3.11.9
 STEPS ?= 1000000
@@ -34,7 +36,7 @@ ENTRY_POINT_FILES = $(call files_with,mark\.entry_point)
 SLOW_FILES = $(call files_with,^pytestmark = .*mark\.slow)
 QUICK_TESTS = $(call select,tests/unit $(ENTRY_POINT_FILES) $(addprefix --ignore=,$(SLOW_FILES)),$(QUICK_MARKS))
 
-.PHONY: help demo test test-all nightly coverage check docs mysql kubernetes minimum pythons conda conda-setup kubernetes-setup windows windows-setup release repeat bench bench-tiny simulate fuzz chaos clean memcached tools
+.PHONY: help demo test test-all nightly stranger coverage check docs mysql mongodb kubernetes minimum pythons conda conda-setup kubernetes-setup windows windows-setup release repeat bench bench-tiny simulate fuzz chaos clean memcached tools
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
@@ -49,6 +51,9 @@ test-all: test tools .venv/dev  ## make test, then the slow unit tests, the othe
 
 nightly:  ## everything that .ci/run leaves out; it continues after a failure (Debian, x86-64): MINUTES=0.5 for each chaos run
 	@bash .ci/nightly
+
+stranger: tools .venv/dev  ## make demo and make test as another user, ten years ahead, with odd settings (Debian or Ubuntu): DATE=2028-02-29
+	@bash tests/tools/stranger.sh
 
 coverage: memcached .venv/dev  ## all unit tests and the entry points with branch coverage, reported in htmlcov/; pure modules need over 90%
 	@$(BIN)/coverage erase
@@ -76,6 +81,15 @@ mysql: tools .venv/dev  ## the MySQL tests on MySQL from conda-forge instead of 
 	@[ -x .venv/mysql-$(MYSQL)/bin/mysqld ] || micromamba create --yes --quiet --channel conda-forge \
 		--prefix .venv/mysql-$(MYSQL) mysql-server=$(MYSQL) >/dev/null
 	@MYSQLD=$(CURDIR)/.venv/mysql-$(MYSQL)/bin/mysqld $(BIN)/python $(PYTEST) -k mysql tests/contract tests/integration/politics/jobs
+
+# With -P and --import-mode=append, the tests import the wheel instead of the checkout.
+mongodb: .venv/dev $(MONGOD)  ## examples/mongodb, installed beside the wheel, on MongoDB from conda-forge: MONGODB=8.3
+	@$(BIN)/python -m venv --clear --without-pip .venv/mongodb
+	@$(BIN)/python -m hatchling build -t wheel -d .venv/mongodb >/dev/null
+	@$(UV_INSTALL) .venv/mongodb/bin/python --reinstall-package politics-mongodb \
+		"$$(echo .venv/mongodb/*.whl)[test]" ./examples/mongodb
+	@MONGOD=$(abspath $(MONGOD)) sh tests/tools/isolated.sh .venv/mongodb/bin/python -P -m pytest \
+		--import-mode=append --no-skips tests/integration/examples/mongodb.py $(ARGS)
 
 kubernetes: tools .venv/kubernetes $(KUBERNETES_BIN)  ## the Kubernetes store on a real API server from conda-forge: KUBERNETES=1.34
 	@KUBERNETES_BIN=$(KUBERNETES_BIN) $(BIN)/python -m pytest -n 3 --dist loadgroup -k kubernetes $(ARGS) \
@@ -165,6 +179,10 @@ tools:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, or set KUBERNETES_BIN to a directory with kube-apiserver, kube-controller-manager and kubectl"; exit 1; }
 	@micromamba create --yes --quiet --channel conda-forge --prefix ./$(@D) \
 		kubernetes-server=$(KUBERNETES) kubernetes-client=$(KUBERNETES) >/dev/null
+
+.venv/mongodb-$(MONGODB)/bin/mongod: | .venv/bin/python
+	@command -v micromamba >/dev/null || { echo "Install micromamba, or set MONGOD to the path of mongod"; exit 1; }
+	@micromamba create --yes --quiet --channel conda-forge --prefix ./.venv/mongodb-$(MONGODB) mongodb=$(MONGODB) >/dev/null
 
 .venv/types .venv/bench .venv/kubernetes: .venv/dev
 	@echo "installing the $(@F) extra into .venv ..."

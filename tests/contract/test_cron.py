@@ -23,7 +23,8 @@ def test_skipped_cron_job_prints_nothing(stores: Stores) -> None:
         term.proclaim({LAST_SUCCESS_KEY: wall_ms()})
     line = f"{Path(sys.executable).parent}/politics lock report --once-per 1d --quiet --store '{stores.url}' -- true"
     variables = {"HOME": "/nonexistent", "LOGNAME": "nobody", "PATH": "/usr/bin:/bin", "SHELL": "/bin/sh"}
-    variables |= {"MAILTO": "root"} | {name: os.environ[name] for name in ("PYTHONPATH",) if name in os.environ}
+    inherited = ("PYTHONPATH", "LD_PRELOAD")  # the second may shift the clock
+    variables |= {"MAILTO": "root"} | {name: os.environ[name] for name in inherited if name in os.environ}
     skipped = subprocess.run(
         ["/bin/sh", "-c", line],
         env=variables,

@@ -19,7 +19,7 @@ INHERITED = (
     *("LANG", "LC_*", "LOCPATH", "LOCALE_ARCHIVE", "TZ", "TZDIR"),
     # The settings of the tests and their tools.
     *("CI", "COVERAGE_*", "PYTEST_XDIST_*", "TEST_*", "IMITATED_SYSTEM", "SHARDS_*", "TOGETHER_SEED"),
-    *("KUBERNETES_BIN", "MONGOD", "MONGO*_BIN", "MYSQLD", "ZOOKEEPER_CLASSPATH"),
+    *("KUBERNETES_BIN", "MONGOD", "MYSQLD", "ZOOKEEPER_CLASSPATH"),
 )
 FIXED = {
     "POLITICS_INTERFACES": "127.0.0.1",  # keeps mDNS traffic on loopback
