@@ -32,6 +32,7 @@ from election.clock import SystemClock
 from election.retries import LogThrottle
 from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.parts import PageParts
+from politics.ops.overview.wording import outcome_label
 from politics.runtime.loggers import guarded_logger
 from politics.worker.history.reader import read_history
 
@@ -101,15 +102,16 @@ class Dashboard:
             await asyncio.sleep(CHANGE_POLL_SECONDS)
 
     async def _history(self, request: Request) -> Response:
-        """Return the runs of `?name=`, as `politics history --json` prints them."""
+        """Return the runs of `?name=`, as `politics history --json` prints them, each with a `label` to display."""
         name = request.query_params.get("name", "")
         try:
             runs = await run_in_threadpool(read_history, self._register, name) if self._register else []
         except ElectionError as exc:
             status = 400 if isinstance(exc, BadPolicy) else 503
             return JSONResponse({"said": str(exc)}, status)
+        labeled = [{**run.to_json(), "label": outcome_label(run)} for run in runs]
         # `JSONResponse` cannot encode an error that quotes a file name which is not UTF-8.
-        return Response(json.dumps([run.to_json() for run in runs]), media_type="application/json")
+        return Response(json.dumps(labeled), media_type="application/json")
 
     async def _act(self, request: Request) -> JSONResponse:
         """Check the token and run the action in the body, e.g. `{"what": "pause", "name": "billing"}`."""

@@ -2,7 +2,7 @@
 
 import { action } from "./ask.js";
 import { RunHistory } from "./history.js";
-import { arrange, fill, make, roughly, time, write } from "./text.js";
+import { arrange, fill, make, prose, roughly, time, write, writeProse } from "./text.js";
 import { draw, move, scale, table, timeline } from "./timeline.js";
 
 const list = document.querySelector("#groups .list");
@@ -74,7 +74,7 @@ class Row {
     if (!this.element.open) return;
     const { group, name } = this;
     this.runs.refresh();
-    fill(this.lines, group.lines, (line) => make("li", "", line));
+    fill(this.lines, group.lines, (line) => make("li", "", prose(line)));
     // A scheduler's job holds its lease only during a run, so most of its terms fall between two polls.
     fill(this.terms, group.led.length && !group.scheduler ? [group.led] : [], table);
     const actions = [];
@@ -152,7 +152,7 @@ export function highlight(incidents) {
   for (const [name, row] of rows) {
     const text = incidents.get(name) ?? "";
     row.element.classList.toggle("bad", text !== "" || row.group.state === "no leader");
-    write(row.incident, row.group.state === "no leader" ? "" : text); // the incident list gives the reason
+    writeProse(row.incident, row.group.state === "no leader" ? "" : text); // the incident list gives the reason
   }
 }
 

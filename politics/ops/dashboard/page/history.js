@@ -38,7 +38,7 @@ export class RunHistory {
     try {
       const response = await fetch(`history?name=${encodeURIComponent(this.name)}`);
       const text = response.ok ? await response.text() : this.text;
-      if (text !== this.text) this.render(JSON.parse(text).map(withLabel));
+      if (text !== this.text) this.render(JSON.parse(text));
       this.text = text;
     } catch {
       // the dashboard is unreachable
@@ -50,8 +50,8 @@ export class RunHistory {
     this.element.hidden = !runs.length;
     this.unitTitle.textContent = runs[0]?.tick ? "tick" : runs[0]?.iteration ? "iteration" : "";
     const longest = Math.max(0.001, ...runs.map((run) => run.seconds));
-    const outcomes = [...new Set(runs.map((run) => run.outcome))].sort();
-    const counts = outcomes.map((outcome) => `${runs.filter((run) => run.outcome === outcome).length} ${outcome}`);
+    const labels = [...new Set(runs.map((run) => run.label))].sort();
+    const counts = labels.map((label) => `${runs.filter((run) => run.label === label).length} ${label}`);
     this.caption.textContent = `Run history: ${counts.join(", ")}. Longest: ${duration(longest)}.`;
     this.chart.setAttribute("aria-label", `Durations of the last ${runs.length} runs, newest on the right`);
     this.chart.replaceChildren(...runs.map((run, age) => bar(run, age, runs.length, longest)));
@@ -60,11 +60,6 @@ export class RunHistory {
     this.timeAxis.replaceChildren(...ends.map((run) => make("span", "", time(run.started))));
     this.rows.replaceChildren(...runs.map(row));
   }
-}
-
-/** A canceled run is stored as interrupted, with this error. */
-function withLabel(run) {
-  return run.outcome === "interrupted" && run.error === "canceled by an operator" ? { ...run, outcome: "canceled" } : run;
 }
 
 function duration(seconds) {
@@ -76,23 +71,23 @@ function bar(run, age, count, longest) {
   const width = Math.min(MAX_BAR_WIDTH, 0.8 / count);
   const x = count > 1 ? (1 - width) * (1 - age / (count - 1)) : 0;
   const height = Math.max(MIN_BAR_HEIGHT, (CHART_HEIGHT * run.seconds) / longest);
-  const element = shape("rect", run.outcome, { x, y: CHART_HEIGHT - height, width, height });
+  const element = shape("rect", run.label, { x, y: CHART_HEIGHT - height, width, height });
   const tooltip = shape("title", "", {});
-  tooltip.textContent = `${time(run.started)}: ${run.outcome}, ${duration(run.seconds)}`;
+  tooltip.textContent = `${time(run.started)}: ${run.label}, ${duration(run.seconds)}`;
   element.append(tooltip);
   return element;
 }
 
 function row(run) {
-  const skipped = run.outcome === "skipped";
+  const skipped = run.label === "skipped";
   const cells = [
     moment(Date.parse(run.started) / 1000),
-    run.outcome + (run.count === 1 ? "" : ` (${run.count ?? "many"})`),
+    run.label + (run.count === 1 ? "" : ` (${run.count ?? "many"})`),
     skipped ? "" : duration(run.seconds),
     run.host,
     run.tick ? time(run.tick) : String(run.iteration ?? ""),
     skipped ? "" : String(run.attempt),
     run.error ?? "",
   ];
-  return make("tr", run.outcome, ...cells.map((cell) => make("td", "", cell)));
+  return make("tr", run.label, ...cells.map((cell) => make("td", "", cell)));
 }

@@ -2,7 +2,7 @@
 
 import { goTo, highlight, updateTimes, showGroups } from "./groups.js";
 import { showQueues } from "./queues.js";
-import { fill, make, span, time, write } from "./text.js";
+import { fill, make, prose, span, time, write } from "./text.js";
 
 const STALE_SECONDS = 5; // time without a message before the page warns
 const DISCONNECTED_STALE_SECONDS = 1.5; // the same when the connection is known to be lost
@@ -80,7 +80,7 @@ function render() {
   query("#services").hidden = !services.length;
   fill(query("#services ul"), services, serviceItem);
   const hints = [...(parts["store hints"] ?? []), ...(parts["network hints"] ?? [])];
-  fill(query("#hints"), hints, (text) => make("li", "", text));
+  fill(query("#hints"), hints, (text) => make("li", "", prose(text)));
   write(query("#times"), `Monitoring since ${time(parts["page since"])}. Times are in ${zone()}.`);
   write(query("#acts"), parts["page acts"] ? "" : "Read-only. Set POLITICS_TOKEN to enable actions.");
 }
@@ -150,7 +150,7 @@ function incidentItem({ about, also, text, since, until, minor, queue, count }) 
   const began = since === null ? `before ${time(parts["page since"])}` : time(since);
   const ended = since === null ? `until ${time(until)}` : `for ${span(until - since)}`;
   const when = until === null ? `since ${began}` : `${count ? "latest " : ""}${began}, ${ended}`;
-  item.append(text, " ", ...(count ? [make("span", "count", `${count} times`), " "] : []), make("small", "", when));
+  item.append(prose(text), " ", ...(count ? [make("span", "count", `${count} times`), " "] : []), make("small", "", when));
   return item;
 }
 

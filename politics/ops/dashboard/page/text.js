@@ -26,6 +26,17 @@ export function write(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+/** Return an element for a message, in which `commands in backticks` are shown as code. */
+export function prose(text) {
+  const pieces = text.split(/`([^`]+)`/); // every second piece was quoted
+  return make("span", "", ...pieces.map((piece, at) => (at % 2 ? make("code", "", piece) : piece)));
+}
+
+/** Like `write`, for a message that may quote a command. */
+export function writeProse(element, text) {
+  fill(element, text ? [text] : [], prose);
+}
+
 const built = new WeakMap();
 
 /** Render one element per item with `build`. Unchanged items keep their element, and so their focus. */

@@ -292,11 +292,31 @@ def test_scheduler_shows_its_process_a_pending_trigger_and_a_canceled_run(visit:
             do("Cancel")
             expect(job.locator(".last")).to_contain_text("canceled")
             expect(job.locator(".runs tr.canceled")).to_have_count(1)
+            (sent,) = page.request.get(f"{url}history?name=shop/export").json()
+            assert (sent["outcome"], sent["label"]) == ("interrupted", "canceled")
             expect(page.locator("#now li.minor")).to_contain_text("canceled")
             assert scheduler.stop() == 0
             do("Run now")
             expect(job.locator(".pending")).to_have_text("trigger pending")
             expect(page.locator("#schedulers li")).to_contain_text("stopped")
+
+
+def test_open_incident_shows_its_command_as_code_and_is_not_listed_as_ended(visit: Visit) -> None:
+    at = time.time()
+    with serve_rows(row("<i>mailer</i>", paused=int(at) - 60, since=at, sign=at)) as url:
+        page = visit(url)
+        expect(page.locator("#now li code")).to_have_text("politics resume '<i>mailer</i>'")
+        assert "`" not in page.inner_text("main")
+        assert page.inner_text("#now").count("since") == 1
+        expect(page.locator("#past h2")).to_contain_text("ended")
+        expect(page.locator("#past .none")).to_be_visible()
+
+
+def test_command_that_repairs_a_failed_run_is_shown_as_code(visit: Visit) -> None:
+    with serve_rows(idle_job("bill", time.time(), work="failed", failures=1)) as url:
+        job = group_of(visit(url), "bill")
+        job.locator("summary").click()
+        expect(job.locator(".lines code")).to_contain_text("politics trigger bill")
 
 
 def test_time_in_another_year_shows_the_year(visit: Visit) -> None:

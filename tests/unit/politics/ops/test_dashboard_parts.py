@@ -89,3 +89,4 @@ def test_history_has_an_error_that_is_not_utf_8(
     ):
         (run,) = json.load(response)
     assert "has no header" in run["error"]
+    assert run["label"] == "failed"
