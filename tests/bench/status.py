@@ -53,15 +53,24 @@ def seconds_of_status(packages: Path, *words: str) -> float:
     return time.perf_counter() - started
 
 
+def cpu_seconds_of_children() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
+
+
 def compare(what: str, baseline: Path, current: Path, words: tuple[str, ...], aim: str) -> Row:
     """Run the two versions in pairs, so that background load affects both equally."""
     times = []
+    cpu_times = []
     ratios = []
     for _ in range(PAIRS):
         before = seconds_of_status(baseline, *words)
+        cpu_before = cpu_seconds_of_children()
         times.append(seconds_of_status(current, *words))
+        cpu_times.append(cpu_seconds_of_children() - cpu_before)
         ratios.append(times[-1] / before)
-    return what, f"{statistics.median(times) * 1000:.0f} ms", f"{statistics.median(ratios):.2f}", aim
+    figure = f"{statistics.median(times) * 1000:.0f} ms, with {statistics.median(cpu_times) * 1000:.0f} ms of CPU"
+    return what, figure, f"{statistics.median(ratios):.2f}", aim
 
 
 def rows() -> Iterator[Row]:

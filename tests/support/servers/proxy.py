@@ -39,6 +39,8 @@ class Proxy:
         self.alter: Callable[[bytes], bytes] = bytes
         """Transforms the server's data before it is delivered."""
         self.lost = 0
+        self.request_count = 0
+        """How many requests were forwarded. Pipelined commands that arrive together count as one."""
         self._chance = random.Random(seed)
         self._drop_patterns: list[bytes] = []
         self.connections: list[bytearray] = []
@@ -152,6 +154,7 @@ class Proxy:
                 if client in self._forgotten:
                     continue
                 sent += data
+                self.request_count += 1
                 server.sendall(data)
             self.requests.wait()
             server.shutdown(socket.SHUT_WR)
