@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 
-class Adapter(NamedTuple):
+class StoreAdapter(NamedTuple):
     """What a built-in URL scheme stands for."""
 
     module: str
@@ -21,23 +21,23 @@ class Adapter(NamedTuple):
 
 
 ADAPTERS = {
-    "memcached": Adapter("memcached", "memcached://host:11211"),
-    "memcacheds": Adapter("memcached"),
-    "quorum+memcached": Adapter("quorum", "quorum+memcached://a,b,c"),
-    "postgresql": Adapter("postgresql", "postgresql://user@host/database", has_extra=True),
-    "postgres": Adapter("postgresql", has_extra=True),
-    "mysql": Adapter("mysql", "mysql://user@host/database", has_extra=True),
-    "mariadb": Adapter("mysql", has_extra=True),
-    "redis": Adapter("redis", "redis://host/0", has_extra=True),
-    "rediss": Adapter("redis", has_extra=True),
-    "redis+unix": Adapter("redis", has_hosts=False, has_extra=True),
-    "redis+sentinel": Adapter("redis", "redis+sentinel://a,b,c/mymaster", has_extra=True),
-    "rediss+sentinel": Adapter("redis", has_extra=True),
-    "etcd": Adapter("etcd", "etcd://a,b,c", has_extra=True),
-    "etcds": Adapter("etcd", has_extra=True),
-    "zookeeper": Adapter("zookeeper", "zookeeper://a,b,c", has_extra=True),
-    "kubernetes": Adapter("kubernetes", "kubernetes://", has_hosts=False, has_extra=True),
-    "sqlite": Adapter("sqlite", "sqlite:////var/lib/politics.db", has_hosts=False),
-    "memory": Adapter("memory", "memory://", has_hosts=False),
+    "memcached": StoreAdapter("memcached", "memcached://host:11211"),
+    "memcacheds": StoreAdapter("memcached"),
+    "quorum+memcached": StoreAdapter("quorum", "quorum+memcached://a,b,c"),
+    "postgresql": StoreAdapter("postgresql", "postgresql://user@host/database", has_extra=True),
+    "postgres": StoreAdapter("postgresql", has_extra=True),
+    "mysql": StoreAdapter("mysql", "mysql://user@host/database", has_extra=True),
+    "mariadb": StoreAdapter("mysql", has_extra=True),
+    "redis": StoreAdapter("redis", "redis://host/0", has_extra=True),
+    "rediss": StoreAdapter("redis", has_extra=True),
+    "redis+unix": StoreAdapter("redis", has_hosts=False, has_extra=True),
+    "redis+sentinel": StoreAdapter("redis", "redis+sentinel://a,b,c/mymaster", has_extra=True),
+    "rediss+sentinel": StoreAdapter("redis", has_extra=True),
+    "etcd": StoreAdapter("etcd", "etcd://a,b,c", has_extra=True),
+    "etcds": StoreAdapter("etcd", has_extra=True),
+    "zookeeper": StoreAdapter("zookeeper", "zookeeper://a,b,c", has_extra=True),
+    "kubernetes": StoreAdapter("kubernetes", "kubernetes://", has_hosts=False, has_extra=True),
+    "sqlite": StoreAdapter("sqlite", "sqlite:////var/lib/politics.db", has_hosts=False),
+    "memory": StoreAdapter("memory", "memory://", has_hosts=False),
 }
 """The adapter for each URL scheme."""
