@@ -1,4 +1,4 @@
-"""Imports run one way, the core imports no add-on, pure modules stay pure, and each library has one adapter."""
+"""Imports run one way, the base imports no upper layer, pure modules stay pure, and each library has one adapter."""
 
 import ast
 import re
@@ -24,19 +24,19 @@ MODULES = sorted(
 )
 NAMES = {".".join(module.with_suffix("").parts).removesuffix(".__init__"): module for module in MODULES}
 
-CORE = "_compat settings peers runtime worker"
-ADD_ONS = "scheduling leading sharding sharing jobs integrations"
+BASE = "_compat settings peers runtime worker"
+UPPER = "scheduling leading sharding sharing jobs integrations"
 # Package -> component (a directory or a module) -> the other components of that package that it may import.
-# The modules in the root of `election` form one component, "core".
+# The modules in the root of `election` form one component, "root".
 LAYERS = {
     "election": {
-        "__init__": "_compat runtime core stores locks",
+        "__init__": "_compat runtime root stores locks",
         "_compat": "",
         "runtime": "_compat",
-        "core": "_compat runtime",
-        "stores": "_compat runtime core",
-        "locks": "runtime core stores",
-        "testing": "runtime core stores",
+        "root": "_compat runtime",
+        "stores": "_compat runtime root",
+        "locks": "runtime root stores",
+        "testing": "runtime root stores",
     },
     "discovery": {
         "__init__": "_compat beacon errors tuples remote rings registry",
@@ -56,7 +56,7 @@ LAYERS = {
         "http": "errors loggers remote registry",
     },
     "politics": {
-        "__init__": f"health name_clash ops {CORE} {ADD_ONS}",
+        "__init__": f"health name_clash ops {BASE} {UPPER}",
         "__main__": "cli interrupt name_clash peers",
         "_compat": "name_clash",
         "name_clash": "",
@@ -67,17 +67,17 @@ LAYERS = {
         "peers": "_compat name_clash settings runtime",
         "runtime": "_compat name_clash settings",
         "worker": "_compat settings peers runtime",
-        "scheduling": f"name_clash {CORE}",
-        "leading": CORE,
-        "sharding": f"health {CORE}",
-        "sharing": f"health {CORE} leading",
-        "jobs": CORE,
-        "integrations": f"{CORE} leading",
-        "monitoring": f"health metrics {CORE} scheduling sharding",
-        "testing": f"{CORE} scheduling sharding sharing",
+        "scheduling": f"name_clash {BASE}",
+        "leading": BASE,
+        "sharding": f"health {BASE}",
+        "sharing": f"health {BASE} leading",
+        "jobs": BASE,
+        "integrations": f"{BASE} leading",
+        "monitoring": f"health metrics {BASE} scheduling sharding",
+        "testing": f"{BASE} scheduling sharding sharing",
         "pytest_plugin": "testing",
-        "ops": f"health {CORE} {ADD_ONS}",
-        "cli": f"__init__ health interrupt metrics monitoring name_clash ops {CORE} {ADD_ONS}",
+        "ops": f"health {BASE} {UPPER}",
+        "cli": f"__init__ health interrupt metrics monitoring name_clash ops {BASE} {UPPER}",
     },
 }
 # What a package may import from the other two. `politics` may import anything.
@@ -201,7 +201,7 @@ def project_imports(module):
 
 def component(module):
     package, name = module.parts[0], module.parts[1].removesuffix(".py")
-    return "core" if package == "election" and len(module.parts) == 2 and name != "__init__" else name
+    return "root" if package == "election" and len(module.parts) == 2 and name != "__init__" else name
 
 
 def test_every_module_belongs_to_a_component():
@@ -219,19 +219,19 @@ def test_components_import_only_lower_layers():
     assert violations == []
 
 
-def test_core_may_import_no_add_on():
-    for name in CORE.split():
-        assert set(LAYERS["politics"][name].split()) <= {"name_clash", *CORE.split()}
+def test_base_may_not_import_the_upper_layer():
+    for name in BASE.split():
+        assert set(LAYERS["politics"][name].split()) <= {"name_clash", *BASE.split()}
 
 
-def test_status_reaches_add_ons_only_through_its_table_of_readers():
+def test_status_reaches_the_upper_layer_only_through_its_table_of_readers():
     table = Path("politics/ops/overview/add_ons.py")
-    add_ons = {*ADD_ONS.split(), "metrics", "monitoring"}
+    upper = {*UPPER.split(), "metrics", "monitoring"}
     reached = [Path("politics/cli/status.py"), *(module for module in MODULES if module.parent == table.parent)]
     violations = []
     for module in reached:
         for other in project_imports(module):
-            if other.parts[0] == "politics" and component(other) in add_ons:
+            if other.parts[0] == "politics" and component(other) in upper:
                 if module != table:
                     violations.append(f"{module} imports {other}")
             elif other not in reached:
