@@ -39,7 +39,7 @@ def test_doctor_keeps_its_spinner_out_of_json_and_pipes(store: str) -> None:
         shown.wait()
         _, output = piped.result()
     assert json.loads(shown.text)
-    assert "store:" in output
+    assert "clock:" in output
     assert "checking the store" not in output
 
 
