@@ -443,7 +443,7 @@ class RegisterContract:
                     label: pool.submit(requests[label], client, version)
                     for label, client, version in zip(requests, clients, versions, strict=True)
                 }
-                opening = pool.submit(self._open_register, url)
+                opening: futures.Future[Any] = pool.submit(self._open_register, url)
                 futures.wait([opening, *outcomes.values()], _MAX_REQUEST_SECONDS)
                 assert opening.done(), "connect() must do no I/O"
                 assert opening.exception() is None, "connect() must do no I/O"
