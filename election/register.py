@@ -11,7 +11,8 @@ import re
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from types import MethodType
+from functools import partial
+from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from election._compat import RENAMED
@@ -225,9 +226,10 @@ def _forwarded_identity(wrapper: Any) -> str | None:
         identity = wrapper.__getattr__("identity")
     except AttributeError:
         return None
-    if not isinstance(identity, MethodType):  # some drivers make up an attribute for any name
+    if not isinstance(identity, MethodType | FunctionType | partial):  # some drivers invent an attribute for any name
         return None
-    if len(getattr(wrapper, "servers", ())) > 1:
+    servers = getattr(wrapper, "servers", ())
+    if isinstance(servers, Sequence) and len(servers) > 1:
         return ""  # unknown: other members announce the identity of their group's server alone
     return str(identity())
 

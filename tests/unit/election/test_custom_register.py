@@ -91,9 +91,17 @@ class Wrapper(Register):
         return getattr(self.inner, name)
 
 
-def test_wrapper_has_the_identity_of_the_wrapped_store():
+class CallWrapper(Wrapper):
+    """Wraps each call, as one would to time or log it."""
+
+    def __getattr__(self, name):
+        return lambda *args: getattr(self.inner, name)(*args)
+
+
+@pytest.mark.parametrize("wrap", [Wrapper, CallWrapper])
+def test_wrapper_has_the_identity_of_the_wrapped_store(wrap):
     inner = open_register("memory://?prefix=staging")
-    assert Wrapper(inner).identity() == inner.identity()
+    assert wrap(inner).identity() == inner.identity()
 
 
 def test_wrapper_of_several_servers_has_no_identity():
