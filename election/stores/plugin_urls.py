@@ -61,6 +61,15 @@ def shown_url(url: object) -> object:
     return url if shown == text else shown
 
 
+def without_login(identity: str, url: str) -> str:
+    """Return an identity that quotes `url` or its login with `***` for those. An option's value alone stays."""
+    identity = identity.replace(url, str(shown_url(url)))
+    login = _split(url.partition("://")[2]).login
+    if login:
+        identity = identity.replace(f"{login}@", "***@")
+    return identity
+
+
 def without_secrets(message: str, url: str) -> str:
     """Return a driver's message with `***` for each secret of `url`, whether it quotes the URL or only a value."""
     patterns = []

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from election.errors import BadStoreURL, StoreUnavailable
 from election.register import PREFIX_PATTERN, Cell, FullRegister, Hints, Register, Swap, lease_names
 from election.runtime.forks import ProcessLocal, no_fork
-from election.stores.plugin_urls import shown_url, without_secrets
+from election.stores.plugin_urls import shown_url, without_login, without_secrets
 from election.stores.prefix import PREFIX_RULE, PrefixedRegister, adapter_of, split_prefix
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ class PluginRegister(FullRegister):
 
     def identity(self) -> str:
         identity = self._call(lambda store: store.identity())
-        return identity.replace(self._url, str(shown_url(self._url)))  # identities are announced
+        return without_login(identity, self._url)  # identities are announced
 
     def read(self, name: str) -> Cell | None:
         return self._call(lambda store: store.read(name))

@@ -4,7 +4,7 @@ import pytest
 
 from election import BadStoreURL, open_register
 from election.stores.default_store import choose_store
-from election.stores.plugin_urls import shown_url, without_secrets
+from election.stores.plugin_urls import shown_url, without_login, without_secrets
 from politics.jobs.database import Database
 
 SHOWN = {
@@ -66,3 +66,9 @@ def test_rejected_url_shows_no_secret(use, caplog):
 )
 def test_drivers_message_keeps_all_but_the_secrets(url, message, shown):
     assert without_secrets(message, url) == shown
+
+
+def test_identity_that_quotes_the_login_hides_it():
+    url = "acme://shop:hush@localhost/db?table=leases"
+    assert without_login("shop:hush@localhost/db/leases", url) == "***@localhost/db/leases"
+    assert without_login(url, url) == "acme://***@localhost/db?***"
