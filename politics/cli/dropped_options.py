@@ -22,11 +22,21 @@ def dropped_options(worker: _Worker, options: Mapping[str, Any]) -> list[str]:
         return []
     given = worker._politics_given_options
     # A constructor that names an option and assigns its setting may derive one from the other, as by adding a prefix.
-    parameters = inspect.signature(type(worker).__init__).parameters
+    parameters = _named_parameters(type(worker))
     assigned = _with_both_store_options(given.assigned)
     derived = {name for name in parameters if name in assigned and not _was_assigned_too_late(worker, name)}
     passed_on = _with_both_store_options(given.passed) | derived
     return [name for name, value in options.items() if name not in passed_on and not _is_in_use(worker, name, value)]
+
+
+def _named_parameters(worker_class: type) -> set[str]:
+    """Return the parameters of the application's constructors. Our own name every option, so they do not count."""
+    names = set[str]()
+    for cls in worker_class.__mro__:
+        constructor = vars(cls).get("__init__")
+        if inspect.isfunction(constructor) and not cls.__module__.startswith("politics."):
+            names.update(inspect.signature(constructor).parameters)
+    return names
 
 
 def _with_both_store_options(names: frozenset[str]) -> frozenset[str]:

@@ -98,6 +98,11 @@ class Inherits(Derives):
     pass
 
 
+class Forwards(Derives):
+    def __init__(self, **options):
+        super().__init__(**options)
+
+
 class DerivesStoreFromServers(ShardWorker):
     def __init__(self, servers):
         self.store = f"memcached://{servers}?prefix=shop"
@@ -116,6 +121,7 @@ class OnlyNames(TokenWorker):
         (Derives, {"store": URL, "lease_ttl": 4.0, "sticky": True}, []),
         (Derives, {"servers": "localhost:2", "grace": 3.0}, ["--servers", "--grace"]),
         (Inherits, {"store": URL}, []),
+        (Forwards, {"store": URL, "grace": 3.0}, ["--grace"]),
         (DerivesStoreFromServers, {"servers": "localhost:1"}, []),
         (OnlyNames, {"store": URL, "sticky": True, "lease_ttl": 4.0}, ["--store", "--sticky", "--lease-ttl"]),
     ],
