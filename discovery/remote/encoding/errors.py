@@ -143,7 +143,7 @@ def unpack_error(body: list[Any]) -> Exception:
     """Rebuild a received exception, falling back to `RemoteError`."""
     name, message, payload, trace = body
     error = _rebuild(text_of(name), payload, text_of(trace))
-    if not error:
+    if error is None:
         error = RemoteError(name, text_of(message), trace)
         _add_traceback(error, trace)
     module, _, qualname = name.partition(".")
@@ -164,6 +164,8 @@ def _rebuild(name: str, payload: Any, trace: str) -> Exception | None:
         for attribute, value in attributes.items():
             _restore_attribute(error, name, attribute, value)
         _add_traceback(error, trace)  # fails if `__getattr__` needs an omitted attribute, as in urllib's `HTTPError`
+        if not error:  # its `__len__` may need an omitted attribute too
+            return None
         if isinstance(error, UnicodeDecodeError | UnicodeEncodeError | UnicodeTranslateError):
             # Printing one with an invalid position would make Python read past the end of its string.
             return error if 0 <= error.start <= error.end <= len(error.object) else None

@@ -88,3 +88,16 @@ def test_error_that_refuses_the_remote_traceback_arrives_as_a_remote_error():
     arrived = raise_and_send(FrozenError("sold out"))
     assert type(arrived) is RemoteError
     assert "sold out" in str(arrived)
+
+
+@by_value
+class BatchError(Exception):
+    def __init__(self):
+        self.failures = [object()]
+
+    def __len__(self):
+        return len(self.failures)
+
+
+def test_error_whose_length_needs_an_unsendable_attribute_arrives_as_a_remote_error():
+    assert type(raise_and_send(BatchError())) is RemoteError
