@@ -28,9 +28,10 @@ stranger+=(
     sh tests/tools/with_odd_settings.sh
 )
 
+marked_files=$(grep --recursive --files-with-matches --include 'test_*.py' 'mark\.multicast' tests | xargs)
 status=0
 sh tests/tools/isolated.sh "${stranger[@]}" make demo || status=1
 # Each test runs once. One that needs mDNS but lacks the `multicast` marker fails in the second run.
-sh tests/tools/isolated.sh "${stranger[@]}" make test MARKS=multicast ARGS=--no-skips || status=1
+sh tests/tools/isolated.sh "${stranger[@]}" make test TESTS="$marked_files" MARKS=multicast ARGS=--no-skips || status=1
 sh tests/tools/without_multicast.sh "${stranger[@]}" make test || status=1
 exit $status

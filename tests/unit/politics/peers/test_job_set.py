@@ -71,6 +71,7 @@ def test_the_warning_names_the_job_that_differs(tmp_path, caplog, monkeypatch):
     assert "drain" not in warnings[0]
 
 
+@pytest.mark.multicast
 def test_jobs_that_do_not_fit_into_mdns_are_read_from_the_store(memcached):
     name = uuid.uuid4().hex
     jobs = scheduler(name, memcached.url, [f"job_with_a_long_name_{number}" for number in range(20)])

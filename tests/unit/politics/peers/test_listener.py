@@ -47,6 +47,7 @@ def test_every_option_of_status_is_known_not_to_affect_mdns() -> None:
     assert options == set(STATUS_OPTIONS)
 
 
+@pytest.mark.multicast
 def test_the_early_listener_is_the_one_that_is_used(beacons: list[Beacon]) -> None:
     member = Peer(uuid.uuid4().hex, uuid.uuid4().hex, "web1", 1)
     with Beacon() as worker, listening_early(), listening() as peers:
@@ -77,6 +78,7 @@ def test_an_early_failure_is_reported_on_use(monkeypatch: pytest.MonkeyPatch) ->
         pass
 
 
+@pytest.mark.multicast
 @pytest.mark.parametrize(("words", "stops_early"), [([], True), (["--check"], False)])
 def test_only_a_check_keeps_listening_after_a_reply(
     words: list[str], stops_early: bool, monkeypatch: pytest.MonkeyPatch

@@ -335,6 +335,7 @@ def test_listening_ends_when_replies_stop(last: float | None, heartbeat: float, 
     assert listen_deadline(100.0, last, heartbeat) == pytest.approx(expected), why
 
 
+@pytest.mark.multicast
 def test_listening_discovers_all_members_by_the_first_call(monkeypatch: pytest.MonkeyPatch) -> None:
     class WaitsForAll(DiscoveredPeers):
         """Appears empty until all have replied, because a busy host may delay a reply beyond the quiet period."""

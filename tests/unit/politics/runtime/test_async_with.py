@@ -24,7 +24,7 @@ def job_and_worker(request):
     job = Job()
     options = {"store": f"memory://{id(job)}", "lease_ttl": 2, "finish_on_stop": True, "grace": DEADLINE}
     if request.param == "scheduler":
-        worker = Scheduler("shop", **options)
+        worker = Scheduler("shop", announce=False, **options)
         worker.every(86400, at_start=True)(job.run)
     else:
         worker = type("Report", (TokenWorker,), {"perform": staticmethod(job.run)})(
