@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from politics.health.status import JobKind, LeaseState, LeaseStatus
-from politics.health.verdict import FIRST_ELECTION_SECONDS, Problem, Reason, format_time
+from politics.health.verdict import FIRST_ELECTION_SECONDS, Reason
 from politics.ops.overview.activity import Activity
 from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, IncidentLog
 from politics.ops.overview.row import NO_LEADER, Row
@@ -123,7 +123,7 @@ class GroupHistory:
         # 2. Update the incidents, runs and outages.
         if Reason.STOPPED in row.reasons:
             self._incidents.drop(self.group, Reason.LEADERLESS)
-        problems = {problem.reason.value: (problem.since, _incident_text(problem)) for problem in row.problems}
+        problems = {problem.reason.value: (problem.since, problem.text) for problem in row.problems}
         self._activity.add_runs(row.runs, now)
         awaits_first_leader = self._follow_first_wait(row, now)
         if awaits_first_leader:
@@ -282,13 +282,6 @@ class GroupHistory:
         if last is None:
             return None
         return last.since if lease.leader else last.until
-
-
-def _incident_text(problem: Problem) -> str:
-    """Leave out when a pause began, because the page adds every incident's start in the reader's time zone."""
-    if problem.reason is Reason.PAUSED and problem.since:
-        return problem.text.replace(f" since {format_time(problem.since)}", "")
-    return problem.text
 
 
 def _is_continued(last: Leadership, leader: str, since: float) -> bool:

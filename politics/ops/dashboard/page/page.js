@@ -150,7 +150,8 @@ function incidentItem({ about, also, text, since, until, minor, queue, count }) 
   const began = since === null ? `before ${time(parts["page since"])}` : time(since);
   const ended = since === null ? `until ${time(until)}` : `for ${span(until - since)}`;
   const when = until === null ? `since ${began}` : `${count ? "latest " : ""}${began}, ${ended}`;
-  item.append(prose(text), " ", ...(count ? [make("span", "count", `${count} times`), " "] : []), make("small", "", when));
+  const message = text.replace(/^Paused since \S+:/, "Paused:"); // `when` has that time, in the reader's zone
+  item.append(prose(message), " ", ...(count ? [make("span", "count", `${count} times`), " "] : []), make("small", "", when));
   return item;
 }
 

@@ -193,14 +193,6 @@ def test_each_problem_is_an_incident_until_it_is_resolved(found: Any, text: str)
     assert page["wrong"] == []
 
 
-def test_start_of_a_pause_is_in_its_incident_but_not_in_the_text() -> None:
-    _, page = replay((5, row(paused=int(NOON) - 60)))
-    (incident,) = page["wrong"]
-    assert incident["since"] == NOON - 60
-    assert "since" not in incident["text"]
-    assert "politics resume mailer" in incident["text"]
-
-
 def test_leader_change_during_a_polling_gap_is_not_classified() -> None:
     _, page = replay((1, row()), (60, row(pid=2, since=NOON + 40, sign=NOON + 59)))
     assert [entry["end"] for entry in page["group mailer"]["led"]] == ["ended unseen", ""]
