@@ -1,5 +1,6 @@
 """A custom register needs only `read` and `swap`, and need not be hashable."""
 
+import secrets
 from dataclasses import dataclass, field
 
 import pytest
@@ -48,7 +49,7 @@ def test_lock_in_a_dataclass_register_is_renewed():
 
 def test_workers_run_on_a_dataclass_register():
     ran, store = set(), Custom()
-    jobs = Scheduler("shop", store=store)
+    jobs = Scheduler(f"shop{secrets.token_hex(4)}", store=store)
     jobs.every(0.1, name="job")(lambda _term: ran.add("scheduler"))
     worker = TokenWorker(group="job", store=store, schedule="* * * * * *", announce=False)
     worker.start(lambda _term: ran.add("worker"))
