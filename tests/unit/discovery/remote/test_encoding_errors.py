@@ -2,6 +2,8 @@
 
 import dataclasses
 import io
+import sys
+import traceback
 import urllib.error
 
 import pytest
@@ -75,13 +77,14 @@ def raise_and_send(error):
     return CODEC.loads(CODEC.dumps(error))
 
 
-def test_error_that_needs_an_unsendable_attribute_arrives_as_a_remote_error():
+def test_error_that_needs_an_unsendable_attribute_arrives_and_can_be_printed():
     with UpstreamError("http://www.example.com", 404, "Not Found", {}, io.BytesIO()) as error:
         arrived = raise_and_send(error)
-    assert type(arrived) is RemoteError
-    assert arrived.type_name.endswith("UpstreamError")
+    if sys.version_info >= (3, 11, 7):  # 3.11.2 ignores the failed lookup of `__notes__`, so the class is usable there
+        assert type(arrived) is RemoteError
+        assert arrived.type_name.endswith("UpstreamError")
     assert "HTTP Error 404: Not Found" in str(arrived)
-    assert "raise_and_send" in arrived.remote_traceback
+    assert "raise_and_send" in "".join(traceback.format_exception(arrived))
 
 
 def test_error_that_refuses_the_remote_traceback_arrives_as_a_remote_error():
