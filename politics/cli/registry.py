@@ -36,9 +36,9 @@ class RegistryOptions:
     servers: ServersOption = None
     ring: Annotated[str | None, typer.Option(metavar="HOST:PORT", help="Use this ring instead of mDNS.")] = None
     secret: Annotated[
-        str | None,
+        str,
         typer.Option(envvar="POLITICS_SECRET", help="The secret that signs announcements. Unsigned ones are ignored."),
-    ] = None  # also if the variable is empty, so that `Registry` reads it and warns
+    ] = ""
     interface: Annotated[
         list[str] | None,
         typer.Option(
@@ -50,6 +50,13 @@ class RegistryOptions:
     def __post_init__(self) -> None:
         if self.ring is not None and self.uses_store:
             raise typer.BadParameter("--ring cannot be combined with --store or --servers")
+
+    @property
+    def registry_secret(self) -> str | None:
+        """The `secret=` for a `Registry`. It is None if the variable is empty, so that the registry warns of that."""
+        if not self.secret and os.environ.get("POLITICS_SECRET") == "":
+            return None
+        return self.secret
 
     @property
     def uses_store(self) -> bool:
@@ -69,6 +76,7 @@ def open_registry(options: RegistryOptions, timeout: float | None = None, tls: T
         StoreUnavailable: the store is unreachable.
     """
     ring = options.ring
+    secret = options.registry_secret
     if ring is not None:
         ring_key = Protection(shared_key=None, secret="", access=None, tls=tls).ring_key
         with Client(tls=tls, shared_key=ring_key) as client:
@@ -78,7 +86,7 @@ def open_registry(options: RegistryOptions, timeout: float | None = None, tls: T
         if store:
             store.identity()  # raises now if the store is unreachable
         registry = Registry(
-            store=store, ring=ring, secret=options.secret, interfaces=options.interfaces, timeout=timeout, tls=tls
+            store=store, ring=ring, secret=secret, interfaces=options.interfaces, timeout=timeout, tls=tls
         )
         stack.callback(registry.close)
         yield registry  # it starts on first use, so calling a borrowed address needs no discovery

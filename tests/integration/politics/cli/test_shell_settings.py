@@ -43,7 +43,7 @@ def test_doctor_keeps_its_spinner_out_of_json_and_pipes(store: str) -> None:
     assert "checking the store" not in output
 
 
-@pytest.mark.parametrize(("options", "warnings"), [((), 1), (("--secret", "given"), 0), (("--secret", ""), 0)])
+@pytest.mark.parametrize(("options", "warnings"), [((), 1), (("--secret", "given"), 0), (("--secret", ""), 1)])
 def test_empty_secret_is_warned_of_unless_overridden(
     options: tuple[str, ...], warnings: int, caplog: pytest.LogCaptureFixture
 ) -> None:
