@@ -16,6 +16,7 @@ make --no-print-directory PYTHON=/usr/bin/python3 PIP="$install" .venv/test  # n
 shift_seconds=$(($(date --date "${DATE:-10 years}" +%s) - $(date +%s)))
 cc -shared -fPIC -DSHIFT_SECONDS=$shift_seconds -o "$home/shifted_clock.so" tests/tools/shifted_clock.c
 localedef --inputfile fr_FR --charmap UTF-8 "$home/fr_FR.UTF-8"
+mkdir "$home/tmp"  # in a shared one, pytest would delete the files of a concurrent run, which look ten years old
 
 stranger=(setpriv --inh-caps=-all)  # isolated.sh gives an ordinary user capabilities
 if [ "$(id -u)" = 0 ]; then
@@ -24,7 +25,7 @@ if [ "$(id -u)" = 0 ]; then
 fi
 stranger+=(
     env --ignore-environment HOME="$home" PATH=/usr/local/bin:/usr/bin:/bin LD_PRELOAD="$home/shifted_clock.so"
-    LOCPATH="$home" LANG=fr_FR.UTF-8 TZ=America/St_Johns
+    TMPDIR="$home/tmp" LOCPATH="$home" LANG=fr_FR.UTF-8 TZ=America/St_Johns
     sh tests/tools/with_odd_settings.sh
 )
 
