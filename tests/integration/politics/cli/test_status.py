@@ -184,8 +184,8 @@ def test_read_only_commands_create_no_files(command, home):
     assert list(home.iterdir()) == []
 
 
-def test_store_error_is_printed_once():
-    words = ["status", "mailer", "billing", "--store", f"memcached://127.0.0.1:{free_port()}"]
+def test_store_error_is_printed_once(group):
+    words = ["status", group, f"{group}-2", "--store", f"memcached://127.0.0.1:{free_port()}"]
     result = politics(*words)
     assert (result.status, result.out.count("refused"), result.err.count("refused")) == (1, 0, 1)
     with terminal(*POLITICS, *words, "--watch", columns=200) as watch:
