@@ -154,9 +154,11 @@ def test_worker_is_ready_only_while_its_database_answers(site: Site, postgresql:
 
 
 EXPORTER = """
-import subprocess
+import signal, subprocess
 from politics.jobs import Jobs
 
+# On a busy host, the parent's second SIGTERM would kill a child that is still exiting, and hide its status.
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
 jobs = Jobs("sqlite:///jobs.db")
 
 @jobs.task
