@@ -59,7 +59,7 @@ class RacingWriter:
         cell = self._register.read(self._name) or Cell(b"{}", None)
         if self._written and cell.version == self._written.version:
             assert cell.data == self._written.data, (
-                "two writes have one version: swap() must return that of its own write, and not read it back"
+                "two writes have one version: swap() must return the one that it wrote, and not read it back"
             )
         counts = json.loads(cell.data)
         stored = counts.get(self._id, 0)
