@@ -229,7 +229,8 @@ def _forwarded_identity(wrapper: Any) -> str | None:
     if not isinstance(identity, MethodType | FunctionType | partial):  # some drivers invent an attribute for any name
         return None
     servers = getattr(wrapper, "servers", ())
-    if isinstance(servers, Sequence) and len(servers) > 1:
+    is_single_server = isinstance(servers, Sequence) and len(servers) <= 1  # a wrapper may hide them in a function
+    if not is_single_server:
         return ""  # unknown: other members announce the identity of their group's server alone
     return str(identity())
 

@@ -96,6 +96,16 @@ class CallWrapper(Wrapper):
     """Wraps each call, as one would to time or log it."""
 
     def __getattr__(self, name):
+        attribute = getattr(self.inner, name)
+        if not callable(attribute):
+            return attribute
+        return lambda *args: attribute(*args)
+
+
+class BlindCallWrapper(Wrapper):
+    """Takes every attribute for a method, which hides how many servers the store has."""
+
+    def __getattr__(self, name):
         return lambda *args: getattr(self.inner, name)(*args)
 
 
@@ -105,5 +115,6 @@ def test_wrapper_has_the_identity_of_the_wrapped_store(wrap):
     assert wrap(inner).identity() == inner.identity()
 
 
-def test_wrapper_of_several_servers_has_no_identity():
-    assert Wrapper(open_register("memcached://localhost:1,localhost:2")).identity() == ""
+@pytest.mark.parametrize("wrap", [Wrapper, CallWrapper, BlindCallWrapper])
+def test_wrapper_of_several_servers_has_no_identity(wrap):
+    assert wrap(open_register("memcached://localhost:1,localhost:2")).identity() == ""
