@@ -373,6 +373,25 @@ class RegisterContract:
             assert one.remove([(name, old)]) == 0
             assert two.remove([(name, new)]) == 1
 
+    def test_racing_remove_spares_a_cell_that_was_just_written(self) -> None:
+        start = threading.Barrier(2)
+
+        def remove(client: FullRegister, name: str, version: Any) -> None:
+            start.wait()
+            client.remove([(name, version)])
+
+        with self._open_clients(2) as (writer, remover), futures.ThreadPoolExecutor(1) as pool:
+            for _ in range(self._race_rounds):
+                name = _new_name()
+                with contextlib.suppress(StoreUnavailable):  # a request may time out on a loaded host
+                    version = _swap(writer, name, b"old", None)
+                    removal = pool.submit(remove, remover, name, version)
+                    start.wait()
+                    written = writer.swap(name, b"new", version)
+                    removal.result()
+                    if written is not None:
+                        assert _data(writer, name) == b"new", "a changed cell was deleted: remove() must be atomic"
+
     def test_swap_does_not_recreate_a_removed_cell(self) -> None:
         name = _new_name()
         with self._open_clients(1) as (register,):

@@ -19,6 +19,7 @@ FROZEN = "test_requests_to_a_frozen_store_raise_in_time"
 MISTAKES = [
     ("ChecksThenWrites", "test_racing_creators_have_one_winner", "atomic"),
     ("ChecksThenWrites", "test_swap_is_atomic_in_a_process_that_pauses", "atomic"),
+    ("ChecksThenRemoves", "test_racing_remove_spares_a_cell_that_was_just_written", "atomic"),
     ("ValueAsVersion", "test_versions_never_repeat", "new version"),
     ("HashAsVersion", "test_versions_never_repeat", "new version"),
     ("CounterPerCell", "test_versions_do_not_restart_in_a_new_store", "data loss"),

@@ -63,6 +63,11 @@ class ChecksThenWrites(Minimal):
         return version
 
 
+class ChecksThenRemoves(Minimal):
+    def remove(self, cells):
+        return sum(self.client.delete(self.key(name)) for name, version in cells if self.version(name) == version)
+
+
 class ValueAsVersion(Minimal):
     def new_version(self, data, expected):
         return repr(data)
