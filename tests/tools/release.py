@@ -76,7 +76,8 @@ def smoke_test(python: str, wheel: Path, place: Path) -> None:
     quiet = ("--quiet", "--disable-pip-version-check", "--no-compile")
     run(sys.executable, "-m", "pip", "--python", place / "venv", "install", *quiet, wheel, cwd=ROOT, seconds=600)
     (site,) = (place / "venv").glob("lib/python*/site-packages")
-    env = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYENV", "XDG"))}
+    user_settings = ("PYTHON", "PYENV", "XDG", "POLITICS_")
+    env = {name: value for name, value in os.environ.items() if not name.startswith(user_settings)}
     env |= {"HOME": str(home), "PATH": f"{place}/venv/bin{os.pathsep}{env['PATH']}", "PYTHONWARNINGS": "error"}
     env["POLITICS_INTERFACES"] = "127.0.0.1"
     assert run("politics", "--version", cwd=home, env=env) == f"politics {politics.__version__}\n"
