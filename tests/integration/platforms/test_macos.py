@@ -108,7 +108,7 @@ except SystemExit:  # there is no leader
 def test_default_store_url_is_quoted_for_the_shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its path contains a space, in "Application Support"."""
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.delenv("POLITICS_STORE", raising=False)
+    monkeypatch.delenv("XDG_STATE_HOME")
     printed = on_a_mac(DEFAULT_STORE, tmp_path)
     store = f"sqlite:///{tmp_path}/Library/Application Support/politics/politics.db"
     assert store in printed
