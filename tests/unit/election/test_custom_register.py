@@ -9,7 +9,7 @@ from election import Lock, Register, open_register
 from election.stores.memory import MemoryRegister
 from politics import Scheduler, TokenWorker
 from tests.support.plugin_store import Minimal
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 
 @dataclass
@@ -42,7 +42,7 @@ class Custom(Register):
 
 def test_lock_in_a_dataclass_register_is_renewed():
     store = Custom()
-    with Lock("backup", store=store, ttl=3):
+    with Lock("backup", store=store, ttl=STEADY_TTL):
         writes = store.writes
         until(lambda: store.writes > writes, "a renewal")
 

@@ -11,7 +11,7 @@ from election import BadStoreURL, Candidate, LeasePolicy, look, open_register
 from election.stores.memcached.register import MemcachedRegister, ShardedRegister
 from election.stores.memory import MemoryRegister
 from election.stores.sqlite.register import SQLiteRegister
-from tests.support.waiting import until
+from tests.support.waiting import STEADY_TTL, until
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,9 @@ def test_duck_typed_register_gets_default_methods_with_a_warning() -> None:
     store: Any = Store()
     events: list[str] = []
     with pytest.warns(DeprecationWarning, match="Store must subclass election.Register") as warned:
-        candidate = Candidate(store, "billing", LeasePolicy(ttl=3), on_event=lambda event: events.append(event.kind))
+        candidate = Candidate(
+            store, "billing", LeasePolicy(ttl=STEADY_TTL), on_event=lambda event: events.append(event.kind)
+        )
     assert warned[0].filename == __file__
     with candidate.campaign():
         until(lambda: "renewed" in events)

@@ -24,7 +24,7 @@ def lock_threads():
 
 @pytest.mark.parametrize("permits", [1, 3])
 def test_tasks_that_share_a_lock_each_release_their_own_term(store, permits):
-    lock = Lock("a", store=store, ttl=2) if permits == 1 else Semaphore("a", permits, store=store, ttl=2)
+    lock = Lock("a", store=store) if permits == 1 else Semaphore("a", permits, store=store)
     inside, sizes = set(), []
 
     async def use(full):

@@ -22,7 +22,7 @@ class Job:
 @pytest.fixture(params=["scheduler", "worker"])
 def job_and_worker(request):
     job = Job()
-    options = {"store": f"memory://{id(job)}", "lease_ttl": 2, "finish_on_stop": True, "grace": DEADLINE}
+    options = {"store": f"memory://{id(job)}", "lease_ttl": DEADLINE, "finish_on_stop": True, "grace": DEADLINE}
     if request.param == "scheduler":
         worker = Scheduler("shop", announce=False, **options)
         worker.every(86400, at_start=True)(job.run)
