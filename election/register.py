@@ -228,8 +228,8 @@ def _forwarded_identity(wrapper: Any) -> str | None:
         return None
     if not isinstance(identity, MethodType | FunctionType | partial):  # some drivers invent an attribute for any name
         return None
-    servers = getattr(wrapper, "servers", ())
-    is_single_server = isinstance(servers, Sequence) and len(servers) <= 1  # a wrapper may hide them in a function
+    servers = getattr(wrapper, "servers", ())  # a function, if the wrapper takes every attribute for a method
+    is_single_server = isinstance(servers, Sequence) and len(servers) <= 1
     if not is_single_server:
         return ""  # unknown: other members announce the identity of their group's server alone
     return str(identity())
