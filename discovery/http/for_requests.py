@@ -11,7 +11,7 @@ from discovery.http.balancer import COOLDOWN_SECONDS, LOOKUP_TIMEOUT_SECONDS, Ba
 from discovery.http.urls import PREFIX, HttpEndpoint, is_service_url
 from discovery.registry import Registry
 from election.durations import Duration
-from election.stores.install_hints import install_command
+from election.runtime.install_hints import install_command
 
 try:
     import requests

@@ -11,7 +11,7 @@ import typer
 
 from discovery.signals import SignalQueue
 from election.environment import read_variable, warn_about_literal_secret
-from election.stores.install_hints import install_command
+from election.runtime.install_hints import install_command
 from politics.cli.common import ServersOption, StoreOption, bind_error_reason, join_servers, out, store_address
 from politics.cli.jobs import require_extra
 from politics.cli.leased_command import notifying_systemd

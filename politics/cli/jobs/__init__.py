@@ -3,7 +3,7 @@
 import importlib
 
 from election import BadStoreURL
-from election.stores.install_hints import install_command
+from election.runtime.install_hints import install_command
 
 
 def require_extra(feature: str = "This command") -> None:

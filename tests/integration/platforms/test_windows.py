@@ -216,7 +216,7 @@ listener.close()
 
 def test_install_hint_uses_double_quotes(tmp_path: Path) -> None:
     """cmd.exe ignores single quotes, so it would treat `>` as a redirection."""
-    program = "from election.stores.install_hints import install_command\nprint(install_command('redis'))"
+    program = "from election.runtime.install_hints import install_command\nprint(install_command('redis'))"
     assert re.fullmatch(r'.*pip install "redis>=[\d.]+"\n', run_elsewhere("win32", program, tmp_path))
 
 

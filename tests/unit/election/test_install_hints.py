@@ -3,7 +3,8 @@
 import pytest
 
 from election import BadStoreURL, open_register
-from election.stores import ADAPTERS, install_hints
+from election.runtime import install_hints
+from election.stores import ADAPTERS
 
 DRIVERS = {"postgresql": "psycopg", "mysql": "pymysql", "etcd": "etcd3gw", "zookeeper": "kazoo"}
 

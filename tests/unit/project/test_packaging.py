@@ -17,7 +17,7 @@ import pytest
 from packaging.requirements import Requirement
 
 import politics
-from election.stores.install_hints import install_command
+from election.runtime.install_hints import install_command
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
 from tests.tools.minimum import DEVELOPMENT_EXTRAS, constraints
