@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from discovery.errors import BadAnnouncement, BadURL
-from election.stores.passwords import redacted
+from election.stores.urls.passwords import redacted
 
 SCHEME = "distributed"
 DEFAULT_PORTS = {"http": 80, "https": 443, "ws": 80, "wss": 443}

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from election.stores.passwords import UNESCAPED_PASSWORD_HINT
-from election.stores.tls_options import FALSE, REDIS_MODES
+from election.stores.urls.passwords import UNESCAPED_PASSWORD_HINT
+from election.stores.urls.tls_options import FALSE, REDIS_MODES
 
 PASSWORD_HINT = f"{UNESCAPED_PASSWORD_HINT}, and %3B for ;"
 FILE_OPTIONS = {"ssl_ca_certs": "ca_certs", "ssl_certfile": "certfile", "ssl_keyfile": "keyfile"}

@@ -2,7 +2,7 @@
 
 from election.stores.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
 from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
-from election.stores.urls import HOSTNAME_MISMATCH_HINT
+from election.stores.urls.parsing import HOSTNAME_MISMATCH_HINT
 from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS
 
 PERMISSION_HINT = (

@@ -6,7 +6,7 @@ import signal
 import traceback
 from collections.abc import Iterator
 
-from election.stores.passwords import PASSWORD_KEY, redacted
+from election.stores.urls.passwords import PASSWORD_KEY, redacted
 
 MAX_CAUSES = 20
 """How far `summarize` follows a chain of causes."""

@@ -6,7 +6,7 @@ from urllib.parse import SplitResult
 
 from election.stores.kubernetes.connection import ClusterSettings
 from election.stores.kubernetes.register import KubernetesRegister
-from election.stores.urls import pop_timeout
+from election.stores.urls.parsing import pop_timeout
 
 __all__ = ["KubernetesRegister", "connect"]
 

@@ -5,7 +5,7 @@ from urllib.parse import SplitResult
 from election.stores.credentials import pop_login_source
 from election.stores.ensemble import EnsembleSettings, parse_settings
 from election.stores.mysql.register import MySQLRegister
-from election.stores.urls import check_unix_sockets
+from election.stores.urls.parsing import check_unix_sockets
 
 __all__ = ["MySQLRegister", "access", "connect"]
 

@@ -16,7 +16,7 @@ from election.stores.credentials import ProvidedLogin
 from election.stores.ensemble import EnsembleSettings
 from election.stores.idle_connection import IDLE_TRANSACTION_SECONDS, MAX_IDLE_SECONDS
 from election.stores.mysql.handshakes import wait_for_greeting, wait_for_turn
-from election.stores.urls import HOSTNAME_MISMATCH_HINT
+from election.stores.urls.parsing import HOSTNAME_MISMATCH_HINT
 
 Row = tuple[Any, ...]
 

@@ -4,7 +4,7 @@ from urllib.parse import SplitResult
 
 from election.stores.credentials import pop_login_source
 from election.stores.postgresql.register import PostgreSQLRegister
-from election.stores.urls import pop_timeout
+from election.stores.urls.parsing import pop_timeout
 
 __all__ = ["PostgreSQLRegister", "connect"]
 

@@ -20,7 +20,7 @@ from election.stores.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
 from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
 from election.stores.idle_connection import new_selector
 from election.stores.postgresql.connection_errors import advice_on_settings, describe_endpoint, hosts_in
-from election.stores.urls import UNESCAPED_PASSWORD_HINT
+from election.stores.urls.parsing import UNESCAPED_PASSWORD_HINT
 
 Row = list[bytes | None]
 Settings = dict[str, Any]

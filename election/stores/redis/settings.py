@@ -9,7 +9,7 @@ from urllib.parse import SplitResult, unquote, urlencode
 from redis.connection import SSLConnection, parse_url
 
 from election.stores.redis.sentinel import Sentinels
-from election.stores.urls import address, check_unix_sockets, pop_tls_files
+from election.stores.urls.parsing import address, check_unix_sockets, pop_tls_files
 
 TLS_FILE_OPTIONS = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 OPTIONS = {"db", "ssl_ca_path", "ssl_cert_reqs", "ssl_check_hostname", "ssl_min_version", "ssl_ciphers"}

@@ -4,7 +4,7 @@ import pytest
 
 from election import BadStoreURL, open_register
 from election.stores.default_store import choose_store
-from election.stores.plugin_urls import shown_url, without_login, without_secrets
+from election.stores.urls.plugin_urls import shown_url, without_login, without_secrets
 from politics.jobs.database import Database
 
 SHOWN = {

@@ -9,7 +9,7 @@ import pytest
 from election.errors import BadStoreURL
 from election.stores import ADAPTERS, open_register
 from election.stores.default_store import find_store
-from election.stores.passwords import redacted
+from election.stores.urls.passwords import redacted
 from politics.jobs import Queue
 from politics.ops.doctor.checks import check_store
 from tests.support.stores import KINDS

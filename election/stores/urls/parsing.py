@@ -11,9 +11,9 @@ from urllib.parse import SplitResult, urlsplit
 from election.durations import parse_duration
 from election.environment import strip_quotes
 from election.runtime.loggers import guarded_logger, warn_once
-from election.stores.passwords import NOT_A_URL_HINT, PASSWORD_KEY, redacted
-from election.stores.passwords import UNESCAPED_PASSWORD_HINT as UNESCAPED_PASSWORD_HINT
-from election.stores.placeholders import warn_about_placeholders
+from election.stores.urls.passwords import NOT_A_URL_HINT, PASSWORD_KEY, redacted
+from election.stores.urls.passwords import UNESCAPED_PASSWORD_HINT as UNESCAPED_PASSWORD_HINT
+from election.stores.urls.placeholders import warn_about_placeholders
 
 log = guarded_logger("election")
 

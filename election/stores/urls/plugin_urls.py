@@ -10,9 +10,9 @@ from urllib.parse import quote, quote_plus, unquote, unquote_plus
 
 from election.register import PREFIX_PATTERN
 from election.stores.adapters import ADAPTERS
-from election.stores.application_urls import own_scheme
-from election.stores.passwords import redacted
 from election.stores.prefix import split_prefix
+from election.stores.urls.application_urls import own_scheme
+from election.stores.urls.passwords import redacted
 
 _SCHEME = r"(?<![\w+.-])([\w+.-]+):/+"
 _OPTION_SEPARATOR = r"[?&;#]"

@@ -4,7 +4,7 @@ import os
 import re
 
 from election.runtime.loggers import guarded_logger, warn_once
-from election.stores.passwords import redacted
+from election.stores.urls.passwords import redacted
 from election.variables import POSSIBLE_VARIABLE
 
 log = guarded_logger("election")

@@ -7,11 +7,11 @@ left for the adapter to reject. A URL is also rejected if clients disagree about
 import re
 from urllib.parse import SplitResult, quote, unquote
 
-from election.stores.django_urls import socket_host_to_option, socket_path_to_host
-from election.stores.passwords import UNESCAPED_PASSWORD_HINT
-from election.stores.sqlalchemy_urls import escape_password, for_libpq, option_values
-from election.stores.tls_options import merge_mysql_tls, merge_postgresql_tls, merge_redis_tls
-from election.stores.urls import split_url
+from election.stores.urls.django_urls import socket_host_to_option, socket_path_to_host
+from election.stores.urls.parsing import split_url
+from election.stores.urls.passwords import UNESCAPED_PASSWORD_HINT
+from election.stores.urls.sqlalchemy_urls import escape_password, for_libpq, option_values
+from election.stores.urls.tls_options import merge_mysql_tls, merge_postgresql_tls, merge_redis_tls
 
 SCHEME_ALIASES = {
     "valkey": "redis",
