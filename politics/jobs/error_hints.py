@@ -1,7 +1,7 @@
 """Translate database errors into messages that explain the fix."""
 
-from election.stores.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
-from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
+from election.stores.connections.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
+from election.stores.connections.failed_logins import RDS_PROXY_WRONG_PASSWORD
 from election.stores.urls.parsing import HOSTNAME_MISMATCH_HINT
 from politics.jobs.server_pool import LOCK_TIMEOUT_SECONDS
 

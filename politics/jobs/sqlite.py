@@ -17,7 +17,7 @@ from sqlalchemy.pool import NullPool
 
 from election.fence import full_fsync
 from election.runtime.forks import ProcessLocal
-from election.stores.connection_holder import ConnectionHolder
+from election.stores.connections.connection_holder import ConnectionHolder
 from election.stores.sqlite.files import enable_full_sync, file_id
 from election.stores.sqlite.forks import close_before_fork
 from politics.jobs.tables import metadata

@@ -11,7 +11,7 @@ import pytest
 
 from election import StoreUnavailable
 from election.register import Swap
-from election.stores.ensemble import EnsembleSettings
+from election.stores.connections.ensemble import EnsembleSettings
 from election.stores.etcd import EtcdRegister
 from election.stores.etcd.connection import EtcdConnection
 from election.stores.etcd.generation import Generation

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from election import LeadershipLost, Register, StoreUnavailable, exclusive
-from election.stores import idle_connection
+from election.stores.connections import idle_connection
 from election.stores.zookeeper import ZooKeeperRegister
 from politics.leading import lead
 from tests.contract.conftest import Stores, each_store, with_a_server

@@ -18,7 +18,7 @@ import pytest
 
 from election import FenceGuard, Register, StaleFence, StoreUnavailable
 from election.register import Cell, Swap
-from election.stores.idle_connection import IDLE_CHECK_SECONDS, MAX_IDLE_SECONDS
+from election.stores.connections.idle_connection import IDLE_CHECK_SECONDS, MAX_IDLE_SECONDS
 from election.stores.mysql import register as adapter
 from election.stores.mysql.session import MySQLSession
 from election.stores.prefix import adapter_of

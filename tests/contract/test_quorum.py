@@ -15,7 +15,7 @@ import pytest
 
 from election import BadStoreURL, StoreUnavailable, open_register
 from election.register import Register, Swap
-from election.stores import idle_connection
+from election.stores.connections import idle_connection
 from election.stores.memcached import protocol
 from election.stores.memcached.protocol import gets, parse_items
 from election.stores.quorum import parallel, polls

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from redis import exceptions
 
-from election.stores.failed_logins import final_refusals
+from election.stores.connections.failed_logins import final_refusals
 from election.stores.redis.connection import translate_error
 from tests.support.certificates import make_certificates
 from tests.support.processes import free_port

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from election import Register, StoreUnavailable
-from election.stores import credentials, failed_logins
-from election.stores.failed_logins import final_refusals
+from election.stores.connections import credentials, failed_logins
+from election.stores.connections.failed_logins import final_refusals
 from election.stores.postgresql.register import PostgreSQLRegister
 from politics.jobs import Queue
 from tests.support.accounts import Account

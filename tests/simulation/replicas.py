@@ -14,7 +14,7 @@ from unittest.mock import patch
 from redis.exceptions import ResponseError
 
 from election import request_queue
-from election.stores import idle_connection
+from election.stores.connections import idle_connection
 from election.stores.redis import register, server_state
 from election.stores.redis.register import PREFIX, VERSION_BYTES, RedisRegister
 from tests.simulation.breakages import Breakage

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from urllib.parse import SplitResult
 
-from election.stores.ensemble import parse_settings
+from election.stores.connections.ensemble import parse_settings
 from election.stores.etcd.register import EtcdRegister
 
 __all__ = ["EtcdRegister", "connect"]

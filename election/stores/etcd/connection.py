@@ -17,7 +17,7 @@ from requests.adapters import HTTPAdapter
 
 from election.errors import StoreUnavailable
 from election.runtime.forks import no_fork
-from election.stores.ensemble import EnsembleSettings, is_untrusted
+from election.stores.connections.ensemble import EnsembleSettings, is_untrusted
 from election.stores.etcd.generation import Generation, MemberState
 from election.stores.etcd.operations import Json
 

@@ -25,7 +25,7 @@ from urllib3 import HTTPHeaderDict, HTTPResponse, Timeout
 from urllib3.exceptions import HTTPError
 
 from election.errors import StoreUnavailable
-from election.stores.ensemble import is_untrusted
+from election.stores.connections.ensemble import is_untrusted
 from election.stores.kubernetes.leases import Json
 
 SERVICE_ACCOUNT_DIRECTORY = Path("/var/run/secrets/kubernetes.io/serviceaccount")

@@ -11,6 +11,7 @@ from election.errors import StoreUnavailable
 from election.register import Cell, FullRegister, Hints, is_lease_key, lease_names, store_identity
 from election.runtime.forks import ProcessLocal
 from election.runtime.loggers import guarded_logger, warn_once
+from election.stores.connections.notifications import HintListener, HintStream, shut_down
 from election.stores.kubernetes.connection import ClusterSettings, KubernetesConnection
 from election.stores.kubernetes.leases import (
     KIND_LABEL,
@@ -25,7 +26,6 @@ from election.stores.kubernetes.leases import (
 )
 from election.stores.kubernetes.login import Login
 from election.stores.kubernetes.session import VERBS, KubernetesSession, RequestRefused, parse_body, permission_advice
-from election.stores.notifications import HintListener, HintStream, shut_down
 
 log = guarded_logger("election")
 

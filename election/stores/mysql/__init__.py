@@ -2,8 +2,8 @@
 
 from urllib.parse import SplitResult
 
-from election.stores.credentials import pop_login_source
-from election.stores.ensemble import EnsembleSettings, parse_settings
+from election.stores.connections.credentials import pop_login_source
+from election.stores.connections.ensemble import EnsembleSettings, parse_settings
 from election.stores.mysql.register import MySQLRegister
 from election.stores.urls.parsing import check_unix_sockets
 

@@ -12,9 +12,9 @@ from pymysql.constants import CLIENT, CR  # type: ignore[import-untyped]
 from election.errors import StoreUnavailable
 from election.runtime.forks import no_fork
 from election.stores.access import StoreRefused, TLSFiles
-from election.stores.credentials import ProvidedLogin
-from election.stores.ensemble import EnsembleSettings
-from election.stores.idle_connection import IDLE_TRANSACTION_SECONDS, MAX_IDLE_SECONDS
+from election.stores.connections.credentials import ProvidedLogin
+from election.stores.connections.ensemble import EnsembleSettings
+from election.stores.connections.idle_connection import IDLE_TRANSACTION_SECONDS, MAX_IDLE_SECONDS
 from election.stores.mysql.handshakes import wait_for_greeting, wait_for_turn
 from election.stores.urls.parsing import HOSTNAME_MISMATCH_HINT
 

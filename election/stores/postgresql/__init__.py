@@ -2,7 +2,7 @@
 
 from urllib.parse import SplitResult
 
-from election.stores.credentials import pop_login_source
+from election.stores.connections.credentials import pop_login_source
 from election.stores.postgresql.register import PostgreSQLRegister
 from election.stores.urls.parsing import pop_timeout
 

@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
+from election.stores.connections.failed_logins import RDS_PROXY_WRONG_PASSWORD
 
 _SERVER_MESSAGE = re.compile(r"\b(?:FATAL|ERROR): (.*)", re.S)
 _BAD_LOGIN = re.compile(rf"authentication failed|no pg_hba\.conf entry|does not exist|{RDS_PROXY_WRONG_PASSWORD}")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from selectors import EVENT_READ
 
 from election.errors import StoreUnavailable
-from election.stores.idle_connection import new_selector
+from election.stores.connections.idle_connection import new_selector
 from election.stores.postgresql.session import PostgreSQLSession
 
 HEARTBEAT_SECONDS = 5.0

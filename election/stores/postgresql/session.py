@@ -16,9 +16,9 @@ from psycopg import generators, pq
 from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from election.errors import StoreUnavailable
-from election.stores.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
-from election.stores.failed_logins import RDS_PROXY_WRONG_PASSWORD
-from election.stores.idle_connection import new_selector
+from election.stores.connections.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
+from election.stores.connections.failed_logins import RDS_PROXY_WRONG_PASSWORD
+from election.stores.connections.idle_connection import new_selector
 from election.stores.postgresql.connection_errors import advice_on_settings, describe_endpoint, hosts_in
 from election.stores.urls.parsing import UNESCAPED_PASSWORD_HINT
 

@@ -11,7 +11,7 @@ from typing import Any
 from redis import exceptions
 
 from election.errors import StoreUnavailable
-from election.stores.failed_logins import connect_unless_refused
+from election.stores.connections.failed_logins import connect_unless_refused
 from election.stores.redis.connection import (
     DEFAULT_USER,
     ERRORS,

@@ -21,8 +21,8 @@ from redis.exceptions import ResponseError
 
 from election.errors import StoreUnavailable
 from election.runtime.greenlets import real_threads
-from election.stores.idle_connection import new_selector
-from election.stores.notifications import HintStream, shut_down
+from election.stores.connections.idle_connection import new_selector
+from election.stores.connections.notifications import HintStream, shut_down
 from election.stores.redis.connection import ERRORS
 from election.stores.redis.permissions import may_subscribe, remember_if_refusal
 

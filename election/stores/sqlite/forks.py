@@ -14,7 +14,7 @@ import weakref
 from typing import Any
 
 from election.runtime.forks import ProcessLocal
-from election.stores.connection_holder import ConnectionHolder
+from election.stores.connections.connection_holder import ConnectionHolder
 
 _files: weakref.WeakSet[ProcessLocal[ConnectionHolder[Any]]] = weakref.WeakSet()
 _fork_lock = threading.RLock()

@@ -2,7 +2,7 @@
 
 from urllib.parse import SplitResult
 
-from election.stores.ensemble import parse_settings
+from election.stores.connections.ensemble import parse_settings
 from election.stores.zookeeper.register import ZooKeeperRegister
 
 __all__ = ["ZooKeeperRegister", "connect"]

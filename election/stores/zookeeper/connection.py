@@ -28,7 +28,7 @@ from kazoo.security import CREATOR_ALL_ACL, OPEN_ACL_UNSAFE
 
 from election.errors import StoreUnavailable
 from election.stores.access import tls_context
-from election.stores.ensemble import EnsembleSettings, is_untrusted
+from election.stores.connections.ensemble import EnsembleSettings, is_untrusted
 
 SESSION_TIMEOUT_SECONDS = 10.0
 """Leases do not depend on the session or its timeout."""

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from election import StoreUnavailable
-from election.stores.credentials import LoginSource
+from election.stores.connections.credentials import LoginSource
 from tests.support.documentation import blocks
 from tests.support.processes import ROOT
 

@@ -10,9 +10,9 @@ from election import Candidate, LeasePolicy, LeaseTerm, NotElected, ask_to_resig
 from election.cell import read_record
 from election.clock import SystemClock
 from election.record import State
-from election.stores import notifications
+from election.stores.connections import notifications
+from election.stores.connections.notifications import HintListener
 from election.stores.memory import MemoryRegister
-from election.stores.notifications import HintListener
 from election.testing import FaultyRegister, FaultyStore
 from tests.support.fakes import NAME, World
 from tests.support.forks import in_fork

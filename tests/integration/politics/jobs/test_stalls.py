@@ -11,7 +11,7 @@ from pymysql.constants import CLIENT, ER
 from sqlalchemy import Engine, event, text
 
 from election import StoreUnavailable
-from election.stores.idle_connection import IDLE_TRANSACTION_SECONDS, is_readable
+from election.stores.connections.idle_connection import IDLE_TRANSACTION_SECONDS, is_readable
 from politics.jobs import Jobs, Queue, bulk_insert
 from politics.jobs import mysql as mysql_adapter
 from politics.jobs import postgresql as postgresql_adapter

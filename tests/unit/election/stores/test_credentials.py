@@ -15,8 +15,8 @@ from redis.credentials import CredentialProvider, UsernamePasswordCredentialProv
 
 from election import open_register
 from election.errors import BadStoreURL, StoreUnavailable
-from election.stores import credentials, failed_logins
-from election.stores.credentials import LoginSource, ProvidedLogin
+from election.stores.connections import credentials, failed_logins
+from election.stores.connections.credentials import LoginSource, ProvidedLogin
 from tests.support.waiting import DEADLINE
 
 FIRST_TOKEN = "first-token-0123456789-0123456789"

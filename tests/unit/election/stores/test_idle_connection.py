@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from election.stores.idle_connection import is_readable
+from election.stores.connections.idle_connection import is_readable
 
 
 @pytest.mark.parametrize("patched", [False, True])

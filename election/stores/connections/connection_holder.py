@@ -5,7 +5,7 @@ from operator import methodcaller
 from typing import Any, Generic, TypeVar
 
 from election.request_queue import RequestQueue
-from election.stores.idle_connection import LastUse, is_readable
+from election.stores.connections.idle_connection import LastUse, is_readable
 
 C = TypeVar("C")
 

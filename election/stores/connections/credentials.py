@@ -25,7 +25,7 @@ from election.clock import uptime
 from election.errors import StoreUnavailable
 from election.runtime.forks import ProcessLocal
 from election.runtime.loggers import guarded_logger
-from election.stores.failed_logins import (
+from election.stores.connections.failed_logins import (
     EVERY_ADDRESS,
     PASSWORD_WAS_QUOTED,
     REJECTION,
