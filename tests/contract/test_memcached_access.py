@@ -15,7 +15,7 @@ import pytest
 
 from election import BadStoreURL, StoreUnavailable, open_register
 from election.register import Swap
-from election.stores.access import ServerAccess
+from election.stores.memcached.access import ServerAccess
 from election.stores.memcached.register import MemcachedRegister
 from politics.ops.doctor import probe
 from politics.ops.doctor.memcached import check_memcached_server

@@ -16,8 +16,8 @@ from pymemcache.client.base import Client
 
 from election import request_queue
 from election.register import store_identity
-from election.stores.access import ServerAccess
 from election.stores.memcached import connection
+from election.stores.memcached.access import ServerAccess
 from election.stores.memcached.connection import IDENTITY_KEY, epoch_flags
 from election.stores.memcached.protocol import CachedItem, format_item_response, key
 from election.stores.memcached.register import MemcachedRegister

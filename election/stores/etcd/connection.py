@@ -88,7 +88,7 @@ class EtcdConnection:
             scheme: self._without_reconnect(pool) for scheme, pool in classes.items()
         }
         if settings.tls:
-            # A bare context has no strict X.509 checks; see `election.stores.access.tls_context`.
+            # A bare context has no strict X.509 checks; see `connections.tls.tls_context`.
             with no_fork:
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -3,7 +3,7 @@
 It cannot be refused: an alias of one node, which is safe, has the same address and gives the same responses.
 """
 
-from election.stores.access import BoundedSocket
+from election.stores.memcached.access import BoundedSocket
 
 CHUNK_BYTES = 1 << 12
 

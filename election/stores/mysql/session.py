@@ -11,10 +11,11 @@ from pymysql.constants import CLIENT, CR  # type: ignore[import-untyped]
 
 from election.errors import StoreUnavailable
 from election.runtime.forks import no_fork
-from election.stores.access import StoreRefused, TLSFiles
 from election.stores.connections.credentials import ProvidedLogin
 from election.stores.connections.ensemble import EnsembleSettings
+from election.stores.connections.errors import StoreRefused
 from election.stores.connections.idle_connection import IDLE_TRANSACTION_SECONDS, MAX_IDLE_SECONDS
+from election.stores.connections.tls import TLSFiles
 from election.stores.mysql.handshakes import wait_for_greeting, wait_for_turn
 from election.stores.urls.parsing import HOSTNAME_MISMATCH_HINT
 

@@ -102,7 +102,7 @@ def _portable_tls_settings(settings: dict[str, Any]) -> dict[str, Any]:
     changes = {"ssl_check_hostname": verifies and settings.get("ssl_check_hostname", True)}
     if "ssl_min_version" in settings:
         changes["ssl_min_version"] = int(settings["ssl_min_version"])
-    relax_option = "ssl_exclude_verify_flags"  # redis-py 7.0 and later; see `election.stores.access.tls_context`
+    relax_option = "ssl_exclude_verify_flags"  # redis-py 7.0 and later; see `connections.tls.tls_context`
     if relax_option in inspect.signature(SSLConnection).parameters:
         changes[relax_option] = [ssl.VERIFY_X509_STRICT]
     return changes

@@ -27,8 +27,8 @@ from kazoo.retry import KazooRetry
 from kazoo.security import CREATOR_ALL_ACL, OPEN_ACL_UNSAFE
 
 from election.errors import StoreUnavailable
-from election.stores.access import tls_context
 from election.stores.connections.ensemble import EnsembleSettings, is_untrusted
+from election.stores.connections.tls import tls_context
 
 SESSION_TIMEOUT_SECONDS = 10.0
 """Leases do not depend on the session or its timeout."""

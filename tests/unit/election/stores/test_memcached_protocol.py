@@ -2,7 +2,7 @@
 
 import pytest
 
-from election.stores.access import StoreRefused
+from election.stores.connections.errors import StoreRefused
 from election.stores.memcached.protocol import NO_CAS, CachedItem, gets, key, parse_items, parse_swap, swap
 
 KEY, OURS = key("a"), b"1\r\nEND\r\n"

@@ -1,4 +1,4 @@
-"""Opens connections to memcached (TCP, Unix socket, TLS, login), and builds TLS contexts for other stores too."""
+"""Opens connections to memcached: TCP or a Unix socket, TLS, and the login."""
 
 import encodings.idna  # noqa: F401 - see `ServerAccess.connect`
 import socket
@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from pymemcache.client.base import Client
 from pymemcache.exceptions import MemcacheClientError, MemcacheError, MemcacheServerError, MemcacheUnknownCommandError
 
-from election.runtime.forks import no_fork
+from election.stores.connections.errors import StoreRefused
+from election.stores.connections.tls import TLSFiles
 
 MAX_RESPONSE_BYTES = 1 << 21
 """Twice memcached's default item size limit."""
@@ -18,43 +19,6 @@ LIMIT_RESPONSE = b"ERROR Too many open connections"
 AT_CONNECTION_LIMIT = "Too many open connections: raise memcached's connection limit (-c)"
 TLS_ALERT = b"\x15"
 MEMCACHIER_UNSUPPORTED = "MemCachier is not supported, because it has a login of its own"
-
-
-class StoreRefused(ValueError):
-    """The server cannot be used as configured, so retrying will not help: for example, the password is wrong."""
-
-
-def tls_context(ca: str | None) -> ssl.SSLContext:
-    """Return a TLS context that trusts the CA file `ca`, or the system's CAs if it is empty.
-
-    Strict X.509 checks, the default since Python 3.13, are disabled: most CAs created with openssl fail them.
-    An intermediate CA is trusted without its root, which is the default only since Python 3.13.
-    """
-    with no_fork:
-        context = ssl.create_default_context(cafile=ca or None)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    return context
-
-
-@dataclass(frozen=True)
-class TLSFiles:
-    """Paths of PEM files for TLS. All are optional, and `ca` defaults to the system's CAs."""
-
-    ca: str = ""
-    cert: str = ""
-    key: str = ""
-
-    def context(self) -> ssl.SSLContext:
-        """Return a TLS context that uses these files. Raises `StoreRefused` if one cannot be loaded."""
-        try:
-            context = tls_context(self.ca)
-            if self.cert:
-                context.load_cert_chain(self.cert, self.key or None)
-        except OSError as exc:  # ssl.SSLError too
-            names = ", ".join(f"{name}={file}" for name, file in vars(self).items() if file)
-            raise StoreRefused(f"cannot load the TLS files ({names}): {exc}") from exc
-        return context
 
 
 class BoundedSocket:
