@@ -7,8 +7,8 @@ from election import BadPolicy, Register
 from election.durations import parse_duration
 from election.environment import read_variable
 from election.runtime.lazy_imports import lazy_getattr
-from election.stores import address_of
 from election.stores.default_store import choose_store, default_store, explain_default_store, find_store, open_store
+from election.stores.descriptions import address_of
 from politics._compat import RENAMED
 
 __all__ = [

@@ -8,9 +8,11 @@ from collections.abc import Sequence
 from election.errors import BadStoreURL
 from election.register import Register
 from election.runtime.overrides import current_fake_machine
-from election.stores import notices, open_register, redacted, shown_url
+from election.stores import notices, open_register
 from election.stores.notices import explain_default_store as explain_default_store
 from election.stores.urls.parsing import trim_url
+from election.stores.urls.passwords import redacted
+from election.stores.urls.plugin_urls import shown_url
 from election.validation import check_length
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 from election.register import Register
 from election.runtime.loggers import guarded_logger
-from election.stores import address_of, is_network_store
+from election.stores.descriptions import address_of, is_network_store
 
 log = guarded_logger("election")
 

@@ -13,7 +13,7 @@ from election.events import OnEvent
 from election.locks.rules import CONTINUOUS_KEY
 from election.record import check_name
 from election.rules import View
-from election.stores import address_of
+from election.stores.descriptions import address_of
 from election.stores.notices import remember_worker_store
 from election.term import Note
 from election.validation import check_number

@@ -19,7 +19,7 @@ from election import Register
 from election.clock import SystemClock
 from election.runtime.forks import fork_detector
 from election.runtime.greenlets import join_thread
-from election.stores import is_network_store
+from election.stores.descriptions import is_network_store
 from election.stores.prefix import adapter_of, prefix_of
 from politics.peers.listener import open_listener, record
 from politics.peers.peer import (

@@ -14,7 +14,7 @@ import pytest
 
 from election import Register, open_register
 from election.clock import SystemClock
-from election.stores import ADAPTERS
+from election.stores.adapters import ADAPTERS
 from election.stores.quorum import QuorumRegister, parallel
 from election.stores.quorum import register as quorum
 from election.stores.quorum.cells import Snapshot

@@ -19,8 +19,8 @@ import redis
 from discovery import Registry
 from election import Lock, Register, StoreUnavailable, look
 from election.record import State
-from election.stores import public_url
 from election.stores.connections import credentials, failed_logins
+from election.stores.descriptions import public_url
 from politics.jobs import Queue
 from politics.ops.doctor.checks import check_store
 from politics.ops.doctor.findings import Finding

@@ -5,7 +5,7 @@ import pickle
 import pytest
 
 from election import BadStoreURL, open_register
-from election.stores import public_url
+from election.stores.descriptions import public_url
 
 
 def test_prefix_survives_pickling_and_is_announced():

@@ -10,7 +10,7 @@ import pytest
 from election import Candidate, LeasePolicy, LeaseTerm, StoreUnavailable, ask_to_resign, look
 from election.record import State
 from election.register import Swap
-from election.stores import address_of, public_url
+from election.stores.descriptions import address_of, public_url
 from politics.ops.doctor.checks import check_store
 from politics.ops.doctor.findings import Level
 from tests.support.certificates import make_certificates

@@ -9,7 +9,7 @@ import pytest
 
 from election import StoreUnavailable
 from election.register import Swap
-from election.stores import ADAPTERS
+from election.stores.adapters import ADAPTERS
 from election.testing import RegisterContract
 from tests.contract.conftest import Stores, each_store, memcached_versions
 from tests.support.forks import in_fork

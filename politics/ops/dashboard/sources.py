@@ -18,7 +18,7 @@ from discovery.errors import MulticastUnavailable
 from election import ElectionError, Register
 from election.clock import SystemClock
 from election.retries import LogThrottle
-from election.stores import store_kind
+from election.stores.descriptions import store_kind
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.write_errors import WriteErrors
 from politics.ops.overview.groups import GroupPoller

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from election import Register, StoreUnavailable
-from election.stores import public_url, store_kind
+from election.stores.descriptions import public_url, store_kind
 from election.stores.prefix import adapter_of
 from politics.ops.overview.snapshot import PollCache
 from politics.peers.directory import is_shared

@@ -23,7 +23,7 @@ from election.rules import View
 from election.runtime.callables import signature
 from election.runtime.forks import fork_detector
 from election.runtime.loggers import warn_once
-from election.stores import address_of
+from election.stores.descriptions import address_of
 from election.term import Note
 from election.validation import check_number
 from politics.leading.leader_loop import LeaderLoop, Options

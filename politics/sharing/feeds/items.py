@@ -15,7 +15,7 @@ from election.lease import reject_fast_failover
 from election.record import State, check_name
 from election.rules import View
 from election.runtime.forks import fork_detector
-from election.stores import address_of
+from election.stores.descriptions import address_of
 from politics.leading.leader_loop import Options, check_options
 from politics.leading.lease_server import decode_address
 from politics.runtime.loggers import guarded_logger

@@ -10,7 +10,7 @@ from discovery.remote import Server
 from discovery.remote.auth import SharedKey, configured_key
 from election import BadPolicy, BadStoreURL, open_register
 from election.durations import to_seconds
-from election.stores import public_url
+from election.stores.descriptions import public_url
 from election.stores.urls.parsing import trim_url
 from politics.jobs.database import Database
 from politics.settings import find_store, heartbeat, interfaces

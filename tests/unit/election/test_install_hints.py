@@ -4,7 +4,7 @@ import pytest
 
 from election import BadStoreURL, open_register
 from election.runtime import install_hints
-from election.stores import ADAPTERS
+from election.stores.adapters import ADAPTERS
 
 DRIVERS = {"postgresql": "psycopg", "mysql": "pymysql", "etcd": "etcd3gw", "zookeeper": "kazoo"}
 

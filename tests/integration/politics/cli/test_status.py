@@ -11,7 +11,7 @@ import pytest
 
 from discovery.beacon import Beacon
 from election import BadPolicy, open_register
-from election.stores import public_url
+from election.stores.descriptions import public_url
 from politics import Group, Peer, TokenWorker
 from politics.peers.peer import ANNOUNCEMENT_KIND, parse
 from tests.support.commands import politics

@@ -9,7 +9,8 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from election import BadStoreURL, open_register
-from election.stores import ADAPTERS, address_of, is_network_store, public_url
+from election.stores.adapters import ADAPTERS
+from election.stores.descriptions import address_of, is_network_store, public_url
 from election.stores.urls.application_urls import with_own_options
 from politics.jobs import Queue
 from politics.jobs.database import Database

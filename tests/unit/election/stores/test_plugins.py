@@ -9,7 +9,7 @@ from discovery.addresses import store_hosts
 from election import BadStoreURL, Register, StoreUnavailable, open_register
 from election.origins import origin_of
 from election.register import Swap
-from election.stores import address_of, public_url
+from election.stores.descriptions import address_of, public_url
 from politics.peers.peer import Peer, have_one_url, safe_url
 from tests.support.forks import in_fork
 from tests.support.plugin_store import ENTRY_POINTS, Minimal, install

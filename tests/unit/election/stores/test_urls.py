@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from election.errors import BadStoreURL
-from election.stores import ADAPTERS, open_register
+from election.stores import open_register
+from election.stores.adapters import ADAPTERS
 from election.stores.default_store import find_store
 from election.stores.urls.passwords import redacted
 from politics.jobs import Queue
