@@ -25,6 +25,7 @@ class View:
         attempt: the `seq` and send time of the last takeover, if its outcome is unknown.
         generation: the store generation of `version`.
         marked_until: when the holder's mark frees this record: infinity while it lives, None if it has no mark here.
+        second_seq: if the batch that carried `attempt` has failed, the `seq` of the second try. Either may land.
     """
 
     record: Record | None = None
@@ -35,6 +36,7 @@ class View:
     attempt: tuple[int, float] | None = None
     generation: str = ""
     marked_until: float | None = None
+    second_seq: int | None = None
 
     def see(self, record: Record | None, version: Any, received: float, generation: str = "") -> "View":
         """Return the view after a read whose response arrived at `received`.
@@ -52,10 +54,10 @@ class View:
             marked_until = self.marked_until
         fence = max(self.fence, record.fence)
         ttl = max(self.ttl, record.ttl)
-        return View(record, version, since, fence, ttl, self.attempt, generation, marked_until)
+        return View(record, version, since, fence, ttl, self.attempt, generation, marked_until, self.second_seq)
 
     def after_trying(self, attempt: tuple[int, float] | None) -> "View":
-        """Return a copy of this view with a new `attempt`."""
+        """Return a copy of this view with a new `attempt`, which has had no second try."""
         return View(  # faster than `replace`
             self.record, self.version, self.since, self.fence, self.ttl, attempt, self.generation, self.marked_until
         )
@@ -186,7 +188,7 @@ def is_own_takeover(view: View, me: str) -> bool:
     if record is None or record.foreign or view.attempt is None:
         return False
     seq, _sent = view.attempt
-    return record.holder == me and record.seq == seq
+    return record.holder == me and record.seq in (seq, view.second_seq)
 
 
 def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int, remembers: bool | None) -> Step:
