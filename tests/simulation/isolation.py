@@ -12,8 +12,9 @@ import politics.worker.agenda
 from election import Candidate, LeasePolicy, LeaseTerm
 from election.renewer import LeaseRenewer
 from politics import Term
-from politics.scheduling.dispatcher import Dispatcher, ScheduledJob
+from politics.scheduling.dispatcher import Dispatcher
 from politics.scheduling.isolation import CRASHES_BEFORE_SUSPECT, must_wait
+from politics.scheduling.job_watch import ScheduledJob
 from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Every
 from tests.simulation.breakages import Breakage

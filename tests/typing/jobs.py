@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import assert_type
 
 from politics import Event, Scheduler, Term
-from politics.scheduling.dispatcher import ScheduledJob
+from politics.scheduling.job_watch import ScheduledJob
 
 jobs = Scheduler("shop", servers=["192.0.2.5:11211"], lease_ttl=2, threads=4, on_event=print)
 
