@@ -1,0 +1,47 @@
+"""One thread takes locks with new names on loopback, beside the last release. The two take turns."""
+
+import os
+import statistics
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.bench import sized
+from tests.bench.election import Row
+from tests.released import RELEASED, packages_of
+from tests.support.processes import ROOT
+from tests.support.servers.memcached import Memcached
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.servers.redis import RedisServer
+
+PROGRAM = Path(__file__).with_name("_lone_lock.py")
+TTL_SECONDS = sized(10, 3)
+TURNS = sized(15, 1)
+LOCKS_PER_TURN = sized(300, 2)
+
+
+def start(packages: Path, url: str) -> subprocess.Popen[str]:
+    command = [sys.executable, "-P", str(PROGRAM), url, str(TTL_SECONDS)]
+    environment = os.environ | {"PYTHONPATH": str(packages)}
+    return subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+
+def seconds_per_lock(process: subprocess.Popen[str]) -> dict[str, float]:
+    assert process.stdin is not None
+    assert process.stdout is not None
+    print(LOCKS_PER_TURN, file=process.stdin, flush=True)
+    cpu, wall = map(float, process.stdout.readline().split())
+    return {"CPU": cpu / LOCKS_PER_TURN, "time": wall / LOCKS_PER_TURN}
+
+
+def rows() -> Iterator[Row]:
+    released = packages_of(RELEASED[-1])
+    for store, new_server in {"redis": RedisServer, "memcached": Memcached, "postgresql": PostgreSQLServer}.items():
+        with new_server() as server, start(ROOT, server.url) as new, start(released, server.url) as old:
+            # The first turn waits for one lease.
+            _first, *turns = [(seconds_per_lock(new), seconds_per_lock(old)) for _ in range(TURNS + 1)]
+        for cost in ("CPU", "time"):
+            seconds = statistics.median(ours[cost] for ours, _theirs in turns)
+            ratio = statistics.median(ours[cost] / theirs[cost] for ours, theirs in turns)
+            yield f"{store}: {cost} of a lone lock / last release", f"{seconds * 1000:.2f} ms", f"{ratio:.2f}", "<= 1"
