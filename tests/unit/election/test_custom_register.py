@@ -1,13 +1,17 @@
 """A custom register needs only `read` and `swap`, and need not be hashable."""
 
 import secrets
+import shutil
+from contextlib import closing
 from dataclasses import dataclass, field
 
 import pytest
 
-from election import Lock, Register, open_register
+from election import Lock, Register, look, open_register
+from election.record import State
 from election.stores.memory import MemoryRegister
 from politics import Scheduler, TokenWorker
+from tests.support.overview import leave_locks
 from tests.support.plugin_store import Minimal
 from tests.support.waiting import STEADY_TTL, until
 
@@ -118,3 +122,30 @@ def test_wrapper_has_the_identity_of_the_wrapped_store(wrap):
 @pytest.mark.parametrize("wrap", [Wrapper, CallWrapper, BlindCallWrapper])
 def test_wrapper_of_several_servers_has_no_identity(wrap):
     assert wrap(open_register("memcached://localhost:1,localhost:2")).identity() == ""
+
+
+@pytest.mark.parametrize("wrap", [Wrapper, CallWrapper, BlindCallWrapper])
+def test_wrapper_does_not_trust_a_release_that_comes_from_a_backup(wrap, tmp_path):
+    with closing(open_register(f"sqlite:///{tmp_path}/live/leases.db")) as live:
+        leave_locks(wrap(live), ["payroll"])
+        assert look(wrap(live), "payroll").state is State.OPEN
+    shutil.copytree(tmp_path / "live", tmp_path / "backup")
+    with closing(open_register(f"sqlite:///{tmp_path}/backup/leases.db")) as restored:
+        assert look(wrap(restored), "payroll").state is State.VACANT
+
+
+OWN_VERSIONS = {
+    "dictionary": lambda version: {"primary": version},
+    "number": hash,
+    "text": lambda version: version[1].hex(),
+    "bytes": lambda version: version[1],
+    "tag first": lambda version: ("checksum", version),
+    "tag last": lambda version: (version, "checksum"),
+}
+
+
+@pytest.mark.parametrize("kind", OWN_VERSIONS)
+def test_wrapper_with_versions_of_its_own_has_no_generation(kind, tmp_path):
+    with closing(open_register(f"sqlite:///{tmp_path}/leases.db")) as inner:
+        version = OWN_VERSIONS[kind](inner.swap("payroll", b"", None))
+        assert Wrapper(inner).generation(version) == ""
