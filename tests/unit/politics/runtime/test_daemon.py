@@ -85,6 +85,34 @@ def test_only_a_real_stop_ends_a_worker_that_restarted_during_the_cleanup():
             assert not worker.running
 
 
+def test_cleanup_skips_a_worker_that_is_starting_again():
+    cleanups = []
+
+    class Restarted(TokenWorker):
+        def perform(self, term):
+            pass
+
+        def stop(self, grace=None):
+            super().stop(grace)
+            cleanups.append(threading.current_thread())
+
+        def _make_life_cycle(self, work):
+            if cleanups:  # let `process_all` return in the middle of the second start
+                companion.may_clean_up.set()
+                processing.result(DEADLINE)
+            return super()._make_life_cycle(work)
+
+    companion = SlowCleanup()
+    worker = Restarted(group="restarted", store=f"memory://{uuid.uuid4().hex}", announce=False)
+    with ThreadPoolExecutor(1) as thread:
+        processing = thread.submit(process_all, [companion, worker])
+        until(lambda: worker.running)
+        TokenWorker.stop(companion)
+        worker.stop()
+        with worker:
+            assert cleanups == [threading.current_thread()]
+
+
 def test_cleanup_can_stop_another_worker():
     class Worker(TokenWorker):
         def perform(self, term):
