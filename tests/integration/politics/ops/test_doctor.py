@@ -5,6 +5,7 @@ import json
 import re
 import socket
 import socketserver
+import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -78,6 +79,15 @@ def test_ctrl_c_aborts_the_measurements(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(checks.probe, "measure_memcached", server)
     assert run("--servers", "127.0.0.1:1,127.0.0.1:2").status == 130
     assert stopped == [True]
+
+
+def test_memcached_with_a_memory_file_is_reported(memcached: Memcached) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o777)  # memcached may run as another user
+        with Memcached("-e", f"{directory}/cache") as server:
+            _, findings = doctor("--store", f"{server.url}?timeout=20")
+    assert "memory file" in of_level("advice", findings)
+    assert "memory file" not in run("--json", "--store", memcached.url).out
 
 
 def test_healthy_and_unreachable_servers_are_reported_separately(
