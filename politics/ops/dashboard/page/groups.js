@@ -2,7 +2,7 @@
 
 import { action } from "./ask.js";
 import { RunHistory } from "./history.js";
-import { arrange, fill, make, prose, roughly, time, write, writeProse } from "./text.js";
+import { arrange, fill, incidentText, make, prose, roughly, time, verbatim, write } from "./text.js";
 import { draw, move, scale, table, timeline } from "./timeline.js";
 
 const list = document.querySelector("#groups .list");
@@ -74,7 +74,7 @@ class Row {
     if (!this.element.open) return;
     const { group, name } = this;
     this.runs.refresh();
-    fill(this.lines, group.lines, (line) => make("li", "", prose(line)));
+    fill(this.lines, group.lines, (line) => make("li", "", detailText(line, name)));
     // A scheduler's job holds its lease only during a run, so most of its terms fall between two polls.
     fill(this.terms, group.led.length && !group.scheduler ? [group.led] : [], table);
     const actions = [];
@@ -147,12 +147,18 @@ export function showGroups(names, changed, now, canAct) {
   applyFilter();
 }
 
+/** Return an element for a line of a group's details. Only one has a command, and others may quote an error. */
+function detailText(line, name) {
+  return line.startsWith("to repair: ") ? prose(line, name) : verbatim(line);
+}
+
 /** Highlight the groups that have an incident. `incidents` maps a name to its most severe one. */
 export function highlight(incidents) {
   for (const [name, row] of rows) {
-    const text = incidents.get(name) ?? "";
-    row.element.classList.toggle("bad", text !== "" || row.group.state === "no leader");
-    writeProse(row.incident, row.group.state === "no leader" ? "" : text); // the incident list gives the reason
+    const incident = incidents.get(name);
+    const isLeaderless = row.group.state === "no leader";
+    row.element.classList.toggle("bad", incident !== undefined || isLeaderless);
+    fill(row.incident, incident && !isLeaderless ? [incident] : [], incidentText); // the incident list gives the reason
   }
 }
 

@@ -2,7 +2,7 @@
 
 import { goTo, highlight, updateTimes, showGroups } from "./groups.js";
 import { showQueues } from "./queues.js";
-import { fill, make, prose, span, time, write } from "./text.js";
+import { fill, incidentText, make, prose, span, time, verbatim, write } from "./text.js";
 
 const STALE_SECONDS = 5; // time without a message before the page warns
 const DISCONNECTED_STALE_SECONDS = 1.5; // the same when the connection is known to be lost
@@ -68,7 +68,7 @@ function render() {
   const past = mergeIdentical(all("past").sort((a, b) => b.until - a.until));
   const alarming = open.filter((entry) => !entry.minor);
   headline(open, alarming);
-  highlight(new Map(alarming.filter((entry) => !entry.queue).reverse().map(({ about, text }) => [about, text])));
+  highlight(new Map(alarming.filter((entry) => !entry.queue).reverse().map((entry) => [entry.about, entry])));
   query("#now").hidden = !open.length;
   fill(query("#now ul"), mergeIdentical(open), incidentItem);
   query("#past").hidden = false; // hidden until the first message, so that it cannot claim "none" too early
@@ -79,8 +79,9 @@ function render() {
   const services = parts["network services"] ?? [];
   query("#services").hidden = !services.length;
   fill(query("#services ul"), services, serviceItem);
-  const hints = [...(parts["store hints"] ?? []), ...(parts["network hints"] ?? [])];
-  fill(query("#hints"), hints, (text) => make("li", "", prose(text)));
+  const storeHints = parts["store hints"] ?? []; // they may quote the store's error
+  const hints = [...storeHints, ...(parts["network hints"] ?? [])];
+  fill(query("#hints"), hints, (text) => make("li", "", storeHints.includes(text) ? verbatim(text) : prose(text)));
   write(query("#times"), `Monitoring since ${time(parts["page since"])}. Times are in ${zone()}.`);
   write(query("#acts"), parts["page acts"] ? "" : "Read-only. Set POLITICS_TOKEN to enable actions.");
 }
@@ -138,7 +139,7 @@ function mergeIdentical(open) {
   return [...found.values()];
 }
 
-function incidentItem({ about, also, text, since, until, minor, queue, count }) {
+function incidentItem({ about, also, kind, text, since, until, minor, queue, count }) {
   const item = make("li", minor ? "minor" : until === null ? "bad" : "");
   for (const entry of about ? [about, ...also].slice(0, VISIBLE_NAMES) : []) {
     const name = make("button", "link", entry);
@@ -151,7 +152,8 @@ function incidentItem({ about, also, text, since, until, minor, queue, count }) 
   const ended = since === null ? `until ${time(until)}` : `for ${span(until - since)}`;
   const when = until === null ? `since ${began}` : `${count ? "latest " : ""}${began}, ${ended}`;
   const message = text.replace(/^Paused since \S+:/, "Paused:"); // `when` has that time, in the reader's zone
-  item.append(prose(message), " ", ...(count ? [make("span", "count", `${count} times`), " "] : []), make("small", "", when));
+  item.append(incidentText({ about, kind, text: message }), " ");
+  item.append(...(count ? [make("span", "count", `${count} times`), " "] : []), make("small", "", when));
   return item;
 }
 

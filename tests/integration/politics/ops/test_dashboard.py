@@ -319,6 +319,24 @@ def test_command_that_repairs_a_failed_run_is_shown_as_code(visit: Visit) -> Non
         expect(job.locator(".lines code")).to_contain_text("politics trigger bill")
 
 
+@pytest.mark.parametrize("failures", [1, 5])
+def test_error_of_a_job_is_shown_exactly_as_it_is(visit: Visit, failures: int) -> None:
+    error = "`politics resume bill` failed near `(':  no `shop`.`orders`"
+    with serve_rows(idle_job("bill", time.time(), work="failed", failures=failures, error=error)) as url:
+        page = visit(url)
+        assert error in page.inner_text("#now li")
+        assert error in group_of(page, "bill").locator(".incident").inner_text()
+
+
+def test_backticks_in_a_name_stay_in_its_commands(visit: Visit) -> None:
+    at = time.time()
+    with serve_rows(idle_job("`bill`", at, work="failed", failures=1, paused=int(at))) as url:
+        page = visit(url)
+        expect(page.locator("#now")).to_contain_text("politics resume '`bill`'")
+        page.locator("details.group > summary").click()
+        expect(page.locator(".lines")).to_contain_text("politics trigger '`bill`'")
+
+
 def test_time_in_another_year_shows_the_year(visit: Visit) -> None:
     with serve_rows() as url:
         assert "2020" in visit(url).evaluate("import('./text.js').then(text => text.time('2020-06-15T03:00:00Z'))")
