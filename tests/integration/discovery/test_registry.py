@@ -295,10 +295,25 @@ def test_delayed_copy_of_a_withdrawn_offer_does_not_block_its_name(make: MakeReg
     registry.register("Greeter", Greeter())
 
 
-def test_lookup_on_an_empty_network_suggests_the_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Beacon, "announcement_count", 0)  # other tests may have services on this host
-    with Registry(interfaces=LOOPBACK) as registry, pytest.raises(ServiceNotFound, match="politics doctor"):
-        registry.find("Greeter", timeout=0)
+def test_lookup_suggests_the_store_while_mdns_has_no_service(monkeypatch: pytest.MonkeyPatch, app: str) -> None:
+    kind = "".join(secrets.choice("abcdefgh") for _ in range(12))  # other tests may have services on this host
+    monkeypatch.setattr("discovery.registry.transport.ANNOUNCEMENT_KIND", kind)
+    monkeypatch.setattr(publisher, "ANNOUNCEMENT_KIND", kind)
+
+    def lookup_error() -> str:
+        with pytest.raises(ServiceNotFound) as raised:
+            registry.find("Prices", timeout=0)
+        return str(raised.value)
+
+    with Beacon(LOOPBACK) as worker, Registry(app, interfaces=LOOPBACK) as registry:
+        assert "politics doctor" in lookup_error()
+        worker.announce("unrelated", {})
+        until(lambda: registry._transport.announcement_count)
+        assert "set the store" in lookup_error()
+        with Registry(app, interfaces=LOOPBACK) as provider:
+            provider.register("Greeter", Greeter())
+            until(lambda: "set the store" not in lookup_error())
+        until(lambda: "set the store" in lookup_error())
 
 
 def test_not_found_error_names_the_transport_and_similar_services(make: MakeRegistry, app: str) -> None:
