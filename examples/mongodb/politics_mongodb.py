@@ -3,6 +3,7 @@
 It omits `remembers`, because it cannot tell that a document was deleted. Each new name therefore waits one lease.
 It omits `generation`, so restoring a backup can elect two leaders unless you stop every process first.
 For a replica set, add `?replicaSet=NAME`. Otherwise a deposed primary can serve stale reads.
+A `mongodb+srv://` URL needs no such option, and must lead to a replica set or a sharded cluster.
 """
 
 import contextlib
@@ -34,13 +35,16 @@ def open_collection(url: str) -> Collection[dict[str, Any]]:
         url,
         connect=False,
         timeoutMS=2000,
+        connectTimeoutMS=2000,  # also limits the DNS lookups of mongodb+srv://
         retryReads=False,
         retryWrites=False,
         readPreference="primary",
         w="majority",  # with the journal, an acknowledged write survives a failover or a crash
         journal=True,
     )
-    level = "linearizable" if client.options.replica_set_name else "majority"
+    # With mongodb+srv://, the replica set's name is in DNS, which pymongo reads only at the first request.
+    is_replicated = url.startswith("mongodb+srv://") or client.options.replica_set_name
+    level = "linearizable" if is_replicated else "majority"
     return client.get_default_database().get_collection("politics_cells", read_concern=ReadConcern(level))
 
 

@@ -2,10 +2,13 @@
 
 import contextlib
 import itertools
+import socket
 import subprocess
 import sys
 from pathlib import Path
 
+import dns.rdata
+import dns.resolver
 import pymongo
 import pytest
 
@@ -140,3 +143,51 @@ def test_refused_login_is_permanent():
 def test_url_without_a_database_is_rejected(server):
     with pytest.raises(BadStoreURL, match="database"):
         open_register(f"mongodb://{server.address}")
+
+
+SRV_URL = "mongodb+srv://localhost/shop?tls=false"
+
+
+@pytest.fixture
+def replica_set(monkeypatch):
+    """A client of a replica set with one member. A stub resolver leads `SRV_URL` to it."""
+    with (
+        MongoServer("--replSet", "leases") as server,
+        pymongo.MongoClient(server.address, directConnection=True) as admin,
+    ):
+        admin.admin.command("replSetInitiate", {"_id": "leases", "members": [{"_id": 0, "host": server.address}]})
+        until(lambda: admin.admin.command("hello")["isWritablePrimary"])
+        records = {"SRV": f"0 0 {server.port} db.localhost.", "TXT": "replicaSet=leases"}
+        getaddrinfo = socket.getaddrinfo
+
+        def resolve(_name, kind, **_options):
+            return [dns.rdata.from_text("IN", kind, records[kind])]
+
+        monkeypatch.setattr(dns.resolver, "resolve", resolve)
+        monkeypatch.setattr(socket, "getaddrinfo", lambda _host, *args, **more: getaddrinfo(server.host, *args, **more))
+        yield admin
+
+
+def test_srv_url_reads_linearizably_from_the_first_request(replica_set):
+    replica_set.shop.command("profile", 2)
+    with contextlib.closing(open_register(SRV_URL)) as register:
+        assert register.read("mailer") is None
+        version = register.swap("mailer", b"web1", None)
+        register.close()
+        assert register.read("mailer").version == version
+    reads = replica_set.shop.system.profile.find({"command.find": "politics_cells"})
+    assert [read["command"]["readConcern"]["level"] for read in reads] == ["linearizable", "linearizable"]
+
+
+def test_silent_dns_is_a_short_outage_and_not_a_bad_url(monkeypatch):
+    timeouts = []
+
+    def resolve(_name, _kind, lifetime):
+        timeouts.append(lifetime)
+        raise TimeoutError
+
+    monkeypatch.setattr(dns.resolver, "resolve", resolve)
+    with contextlib.closing(open_register(SRV_URL)) as register:
+        assert timeouts == []
+        assert not read_error(register).permanent
+    assert set(timeouts) == {2}
