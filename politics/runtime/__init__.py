@@ -4,7 +4,7 @@ The life cycle:
 
 - `daemon.py`: `Daemon`, the base of all workers, and `process`, which waits for a signal. Start reading there.
 - `life_cycle.py`: `LifeCycle`, a worker from its start to its stop, with its threads.
-  `single_lease.py` and `multi_lease.py` add elections.
+  `single_lease.py` and `multi_lease.py` add elections, and `rounds.py` attempts several leases at once.
 - `refusals.py` has the rules for restarting or replacing a worker that its store has refused.
 - `loggers.py` creates this package's loggers, so that a broken log handler stops nothing.
 - `systemd.py` reports to the service manager, and `inside_run.py` keeps workers from starting inside an isolated run.

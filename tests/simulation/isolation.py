@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import threading
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
@@ -45,10 +46,12 @@ class IsolationWorld(World):
 
     @contextlib.contextmanager
     def _patched(self) -> Iterator[None]:
+        threads: Any = Threading()
+        threads.Semaphore = threading.Semaphore  # only releases on a distant store use it
         with (
             super()._patched(),
             simulate(politics.worker.agenda, "wall_ms", lambda: int(self.now * 1000) + EPOCH_MS),
-            patch.object(politics.runtime.multi_lease, "threading", Threading()),
+            patch.object(politics.runtime.multi_lease, "threading", threads),
             patch.object(politics.scheduling.dispatcher, "random", self.jitter),
         ):
             yield

@@ -68,6 +68,7 @@ PURE = {
         "politics/runtime/error_text.py",
         "politics/worker/isolated/timing.py",
         "politics/runtime/outcome.py",
+        "politics/scheduling/round_choice.py",
         "politics/sharding/balance.py",
         "politics/sharding/crashes.py",
         "politics/sharding/ownership.py",
