@@ -31,6 +31,7 @@ RELEASED = (
     "24183e39",
     "05d0c5b3",
     "d0659020",
+    "3cd30a2d",
 )
 """The released commits, oldest first."""
 

@@ -50,6 +50,7 @@ RUN = {
         "integration/examples/test_remote_examples",
     ],
     "d0659020": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "3cd30a2d": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -119,6 +120,7 @@ TEST_PATCHES = {
     "24183e39": {},
     "05d0c5b3": {},
     "d0659020": {},
+    "3cd30a2d": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
