@@ -1,6 +1,7 @@
 """Distributed locks, semaphores and read-write locks, built on leases.
 
 Start reading at `lock.py`. Each acquisition (`waiting.py`) polls one candidate per lease until any of them wins.
+Threads that want the same lock take turns to poll it (`gate.py`).
 """
 
 from election.locks.lock import Lock, ReadWriteLock, Semaphore, exclusive
