@@ -45,7 +45,9 @@ class View:
         even though others have led in between.
         """
         if record is None:
-            return replace(self, record=None, version=None, since=received, marked_until=None)
+            return View(
+                None, None, received, self.fence, self.ttl, self.attempt, self.generation, None, self.second_seq
+            )
         since = received
         marked_until = None
         is_same_write = self.record is not None and self.record.key == record.key and self.generation == generation
