@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from election import Register, StoreUnavailable
-from election.register import with_default_methods
+from election.many_leases import group_by_server, read_many
 from politics.ops.overview.row import Row
 from politics.worker.history.runs import RunRecord, decode_runs, history_key
 
@@ -27,12 +27,9 @@ class RecentRuns:
         """Return the rows with their `runs`, newest first. If a read fails, the previous runs are kept."""
         groups = [row.group for row in rows if row.has_record]
         self._known = {group: self._known[group] for group in groups if group in self._known}
-        by_server: dict[int, list[str]] = {}
-        for group in groups:
-            by_server.setdefault(id(self._register.shard(group)), []).append(group)
-        for names in by_server.values():
+        for server, names in group_by_server(self._register, groups):
             with contextlib.suppress(StoreUnavailable):  # the next poll of the leases reports it
-                self._read(names)
+                self._read(server, names)
         return [self._with_runs(row) for row in rows]
 
     def _with_runs(self, row: Row) -> Row:
@@ -40,9 +37,8 @@ class RecentRuns:
             return replace(row, runs=self._known[row.group].runs)
         return row
 
-    def _read(self, groups: list[str]) -> None:
-        server = with_default_methods(self._register.shard(groups[0]))
-        cells = server.read_many([history_key(group) for group in groups])
+    def _read(self, server: Register, groups: list[str]) -> None:
+        cells = read_many(server, [history_key(group) for group in groups])
         for group, cell in zip(groups, cells, strict=True):
             if cell is None:
                 self._known.pop(group, None)

@@ -2,23 +2,18 @@
 
 import math
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
 
 from election import Register, StoreUnavailable
 from election.cell import decode_for_report
 from election.clock import SystemClock, wall_ms
+from election.many_leases import group_by_server, read_many
 from election.record import Record, check_name
-from election.register import Cell, FullRegister, with_default_methods
+from election.register import Cell
 
 BATCH_SIZE = 1000
 """Keys per batch. `responded_at` advances after each batch."""
 
 clock = SystemClock()
-
-
-class _Server(NamedTuple):
-    register: FullRegister
-    names: list[str]
 
 
 class PollCache:
@@ -43,22 +38,16 @@ class PollCache:
             names: The leases.
             key: Returns the cell to read on a lease's server. By default, that is the lease itself.
         """
-        servers: dict[int, _Server] = {}
-        for name in dict.fromkeys(names):
-            if key(name) not in self.cells:
-                server = self._register.shard(name)
-                if id(server) not in servers:
-                    servers[id(server)] = _Server(with_default_methods(server), [])
-                servers[id(server)].names.append(key(name))
-        for server_id, (server, keys) in servers.items():
-            if server_id not in self._errors:
+        uncached = [name for name in names if key(name) not in self.cells]
+        for server, its_names in group_by_server(self._register, uncached):
+            if id(server) not in self._errors:
                 try:
-                    for begin in range(0, len(keys), BATCH_SIZE):
-                        batch = keys[begin : begin + BATCH_SIZE]
-                        self.cells |= zip(batch, server.read_many(batch), strict=True)
+                    for begin in range(0, len(its_names), BATCH_SIZE):
+                        batch = [key(name) for name in its_names[begin : begin + BATCH_SIZE]]
+                        self.cells |= zip(batch, read_many(server, batch), strict=True)
                         self.responded_at = clock.now()
                 except StoreUnavailable as exc:
-                    self._errors[server_id] = str(exc)
+                    self._errors[id(server)] = str(exc)
 
     def look(self, name: str) -> Record | None:
         """A cached equivalent of `election.look`."""
