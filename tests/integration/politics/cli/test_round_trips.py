@@ -89,6 +89,7 @@ class Command(NamedTuple):
 
 COMMANDS = [
     Command("status", "job{last}"),
+    Command("status --json", "tenant{last}"),
     Command("status --check", "{shop}"),
     Command("status {shop}", "job{last}"),
     Command("status {shop} --check", "{shop}"),
