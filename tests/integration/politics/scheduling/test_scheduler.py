@@ -22,6 +22,7 @@ from tests.support.processes import Process, running
 from tests.support.programs.scheduler import make
 from tests.support.programs.token_worker import Diary, now
 from tests.support.servers.memcached import Memcached
+from tests.support.slow_link import slow_link
 from tests.support.waiting import SOON, until
 
 Entry = dict[str, Any]
@@ -111,7 +112,20 @@ def server_shop(make_shop: MakeShop, old_memcached: Memcached) -> Shop:
     return make_shop(old_memcached.url)
 
 
-@pytest.fixture(params=["server", "file"])
+@pytest.fixture
+def distant_memcached(old_memcached: Memcached) -> Iterator[str]:
+    """The URL of memcached behind a slow link."""
+    with slow_link(old_memcached.url) as (url, _):
+        yield url
+
+
+@pytest.fixture
+def distant_shop(distant_memcached: str, make_shop: MakeShop) -> Shop:
+    """A shop whose processes attempt their leases in rounds."""
+    return make_shop(distant_memcached)
+
+
+@pytest.fixture(params=["server", "file", "distant"])
 def shop(request: pytest.FixtureRequest) -> Shop:
     """A shop on each kind of store."""
     made: Shop = request.getfixturevalue(f"{request.param}_shop")
@@ -153,19 +167,20 @@ def test_hundred_simultaneous_jobs_each_run_once(shop: Shop) -> None:
     until(lambda: len(pids(shop.entries("begin"))) == 5, "jobs of each process")
 
 
-def test_killed_process_is_replaced_mid_job(server_shop: Shop) -> None:
+@pytest.mark.parametrize("shop", ["server", "distant"], indirect=True)
+def test_killed_process_is_replaced_mid_job(shop: Shop) -> None:
     jobs = {"bill": {"every": TICK, "seconds": 3600}, "drain": {"every": TICK}}
-    two = {each.popen.pid: each for each in (server_shop.open(jobs, lease_ttl=2.5) for _ in range(2))}
-    (first,) = server_shop.wait("begin", who="bill")
+    two = {each.popen.pid: each for each in (shop.open(jobs, lease_ttl=2.5) for _ in range(2))}
+    (first,) = shop.wait("begin", who="bill")
     killed = two.pop(first["pid"])
     killed.kill()
-    again = server_shop.wait("begin", 2, who="bill")[1]
+    again = shop.wait("begin", 2, who="bill")[1]
     (left,) = two.values()
     assert (again["pid"], again["tick"], again["takeover"]) == (left.popen.pid, first["tick"], True)
     assert again["fence"] > first["fence"]
-    seen = len(server_shop.entries("end", who="drain"))
-    server_shop.wait("end", seen + 2, who="drain")
-    server_shop.assert_that_ticks_follow("drain")
+    seen = len(shop.entries("end", who="drain"))
+    shop.wait("end", seen + 2, who="drain")
+    shop.assert_that_ticks_follow("drain")
     assert left.stop() == 0
 
 
@@ -239,22 +254,23 @@ def test_failed_tick_is_done_by_default(file_shop: Shop) -> None:
     assert len({entry["tick"] for entry in failed}) == len(failed)
 
 
-def test_trigger_and_pause_a_job(server_shop: Shop) -> None:
+@pytest.mark.parametrize("shop", ["server", "distant"], indirect=True)
+def test_trigger_and_pause_a_job(shop: Shop) -> None:
     jobs = {"bill": {"every": NEVER}, "drain": {"every": TICK}}
     for _ in range(2):
-        server_shop.open(jobs)
-    server_shop.order("bill", trigger="one")
-    server_shop.wait("begin", who="bill")
-    server_shop.order("bill", trigger="two")
-    server_shop.wait("end", 2, who="bill")
-    server_shop.order("drain", paused=True)
-    skipped = server_shop.wait("slots_skipped", 3, who="drain", reason="the group is paused")
+        shop.open(jobs)
+    shop.order("bill", trigger="one")
+    shop.wait("begin", who="bill")
+    shop.order("bill", trigger="two")
+    shop.wait("end", 2, who="bill")
+    shop.order("drain", paused=True)
+    skipped = shop.wait("slots_skipped", 3, who="drain", reason="the group is paused")
     assert len({entry["tick"] for entry in skipped}) == len(skipped)
-    server_shop.order("drain", paused=False)
-    seen = len(server_shop.entries("begin", who="drain"))
-    server_shop.wait("begin", seen + 1, who="drain")
-    assert len(server_shop.entries("begin", who="bill")) == 2
-    server_shop.assert_that_ticks_follow("drain")
+    shop.order("drain", paused=False)
+    seen = len(shop.entries("begin", who="drain"))
+    shop.wait("begin", seen + 1, who="drain")
+    assert len(shop.entries("begin", who="bill")) == 2
+    shop.assert_that_ticks_follow("drain")
 
 
 def test_ticks_missed_in_an_outage_are_caught_up(make_shop: MakeShop, own_memcached: Memcached) -> None:
@@ -332,24 +348,23 @@ def test_async_job_is_cancelled_on_sigterm(file_shop: Shop) -> None:
     assert file_shop.wait("begin", 2)[1]["takeover"]
 
 
-def test_busy_process_leaves_jobs_to_others(file_shop: Shop) -> None:
+@pytest.mark.parametrize("shop", ["file", "distant"], indirect=True)
+def test_busy_process_leaves_jobs_to_others(shop: Shop) -> None:
     jobs = {f"job {number}": {"every": NEVER, "seconds": 1.0} for number in range(5)}
-    processes = [file_shop.open(jobs, threads=1) for _ in range(2)]
+    processes = [shop.open(jobs, threads=1) for _ in range(2)]
     for job in jobs:
-        file_shop.order(job, trigger="now")
+        shop.order(job, trigger="now")
     for job in jobs:
-        file_shop.wait("end", who=job)
+        shop.wait("end", who=job)
     for process in processes:
-        mine = [
-            e["event"] for e in file_shop.entries("begin") + file_shop.entries("end") if e["pid"] == process.popen.pid
-        ]
+        mine = [e["event"] for e in shop.entries("begin") + shop.entries("end") if e["pid"] == process.popen.pid]
         assert mine
     spans = {process.popen.pid: 0 for process in processes}
-    for line in file_shop.path.read_bytes().splitlines():
+    for line in shop.path.read_bytes().splitlines():
         entry = json.loads(line)
         spans[entry["pid"]] += {"begin": 1, "end": -1}.get(entry["event"], 0)
         assert spans[entry["pid"]] in (0, 1)
-    assert len(file_shop.entries("begin")) == 5
+    assert len(shop.entries("begin")) == 5
 
 
 def test_forked_child_of_a_job_exits_silently(file_shop: Shop) -> None:

@@ -25,6 +25,7 @@ from tests.support.harness import MakeStage
 from tests.support.programs.token_worker import now
 from tests.support.servers.memcached import Memcached
 from tests.support.shard_members import Members
+from tests.support.slow_link import slow_link
 from tests.support.waiting import SOON, until
 
 pytestmark = pytest.mark.nightly
@@ -36,11 +37,18 @@ MEMBERS = 10
 SHARDS = 40
 
 
+@pytest.fixture(params=["near", "distant"])
+def store_url(request: pytest.FixtureRequest, own_memcached: Memcached) -> Iterator[str]:
+    """The members' way to the store. Behind a slow link, they take their shards in rounds."""
+    with slow_link(own_memcached.url) as (distant_url, _):
+        yield distant_url if request.param == "distant" else own_memcached.url
+
+
 @pytest.fixture
-def members(make_stage: MakeStage, own_memcached: Memcached) -> Iterator[Members]:
+def members(store_url: str, make_stage: MakeStage, own_memcached: Memcached) -> Iterator[Members]:
     """An empty group whose claims are verified after the test."""
     options = {"program": "tests.support.programs.shard_worker", "shards": SHARDS, "announce": False, "lease_ttl": 2.0}
-    stage = make_stage(own_memcached.url, **options)
+    stage = make_stage(store_url, **options)
     with contextlib.closing(open_register(f"{own_memcached.url}?timeout={SOON}")) as register:
         members = Members(stage, register)
         yield members

@@ -18,9 +18,12 @@ from election.testing import FaultyStore
 from politics import ShardWorker, Term
 from politics.runtime import multi_lease as lease_pool
 from politics.sharding import life_cycle
+from tests.bench.election import free
 from tests.support.commands import politics
 from tests.support.processes import ROOT
-from tests.support.waiting import DEADLINE, until
+from tests.support.registers import client, with_prefix, with_timeout
+from tests.support.slow_link import slow_link
+from tests.support.waiting import DEADLINE, SOON, until
 
 pytestmark = pytest.mark.slow
 
@@ -49,11 +52,26 @@ class Indexer(ShardWorker):
         self.calls.append(("revoked", shard))
 
 
+also_in_rounds = pytest.mark.parametrize("store", ["memory", "distant"], indirect=True)
+
+
 @pytest.fixture
-def make() -> Iterator[Make]:
+def store(request: pytest.FixtureRequest) -> Iterator[str]:
+    """The URL of a new store: in memory, or with the parameter "distant" on memcached behind a slow link."""
+    if getattr(request, "param", "memory") == "memory":
+        yield f"memory://{uuid.uuid4().hex}"
+        return
+    url = with_timeout(SOON, with_prefix(request.getfixturevalue("memcached").url, uuid.uuid4().hex[:8]))
+    with client(url) as register:
+        free(register, *(f"index/{shard}" for shard in range(Indexer.shards)))
+    with slow_link(url) as (distant_url, _):
+        yield distant_url
+
+
+@pytest.fixture
+def make(store: str) -> Iterator[Make]:
     """A factory that starts members on one store and stops them after the test."""
     made: list[ShardWorker] = []
-    store = f"memory://{uuid.uuid4().hex}"
 
     def start(work: Callable[[int, Term], object] | None = None, kind: type = Indexer, **options: Any) -> Any:
         made.append(kind(work, **{"store": store} | options) if kind is Indexer else kind(store=store, **options))
@@ -117,6 +135,7 @@ def test_invalid_worker_is_rejected(settings: dict[str, Any], pattern: str) -> N
         type("Worker", (ShardWorker,), right | settings)(store="memory://unit").start()
 
 
+@also_in_rounds
 def test_shards_rebalance_when_members_join_and_leave(make: Make) -> None:
     first = make()
     assert balanced(first) == [12]
@@ -129,10 +148,12 @@ def test_shards_rebalance_when_members_join_and_leave(make: Make) -> None:
     assert kept <= {*first.owned}
 
 
+@also_in_rounds
 def test_shares_follow_weights(make: Make) -> None:
     assert balanced(make(weight=2), make()) == [8, 4]
 
 
+@also_in_rounds
 def test_surplus_members_stand_by(make: Make) -> None:
     members = [make(shards=2) for _ in range(4)]
     until(lambda: sorted(len(member.owned) for member in members) == [0, 0, 1, 1], "an even split")
@@ -162,6 +183,7 @@ def test_uncertain_shard_is_taken_as_soon_as_it_is_released() -> None:
     until(lambda: not member._reap_finished(), "its work to end")
 
 
+@also_in_rounds
 def test_hooks_and_job_run_in_order_across_a_handover(make: Make) -> None:
     first = make()
     until(lambda: sum(what == "begun" for what, _ in first.calls) == 12, "all work to begin")
@@ -176,6 +198,7 @@ def test_hooks_and_job_run_in_order_across_a_handover(make: Make) -> None:
         until(lambda shard=shard: calls_for(second, shard) == ["assigned", "begun"], "the next owner's work")
 
 
+@also_in_rounds
 def test_job_that_returns_keeps_its_shard_and_is_not_restarted(make: Make) -> None:
     member = make(lambda _shard, _term: None)
     balanced(member)
@@ -237,6 +260,7 @@ def test_stop_does_not_wait_for_an_abandoned_job(make: Make, caplog: pytest.LogC
         over.set()
 
 
+@also_in_rounds
 def test_async_jobs_share_one_loop_and_are_cancelled_while_still_owned(make: Make) -> None:
     loops: list[asyncio.AbstractEventLoop] = []
     cancelled: list[tuple[int, bool]] = []
@@ -261,6 +285,7 @@ def test_async_jobs_share_one_loop_and_are_cancelled_while_still_owned(make: Mak
     assert {shard for shard, _ in cancelled} == {*range(12)}
 
 
+@also_in_rounds
 def test_member_with_another_shard_count_waits(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     first = make()
     balanced(first)
@@ -272,6 +297,7 @@ def test_member_with_another_shard_count_waits(make: Make, caplog: pytest.LogCap
     assert balanced(second) == [16]
 
 
+@also_in_rounds
 def test_sys_exit_in_a_job_stops_the_worker_and_releases_its_shards(make: Make) -> None:
     go = threading.Event()
 
