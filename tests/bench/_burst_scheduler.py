@@ -1,4 +1,4 @@
-"""A scheduler process of `distant_store`. Its arguments are the library, Redis's port, the job count and the tick.
+"""A process of `distant_store`. Its arguments are the library, the store's URL, the job count and the tick.
 
 The tick is a Unix time. Without one, the jobs are due every second. Both libraries have their default of ten threads.
 """
@@ -6,6 +6,7 @@ The tick is a Unix time. Without one, the jobs are due every second. Both librar
 import sys
 import time
 from datetime import UTC, datetime
+from urllib.parse import urlsplit
 
 from politics import Scheduler
 from tests.bench import sized
@@ -15,8 +16,8 @@ def job() -> None:
     sys.stdout.write(f"job {time.time()}\n")
 
 
-def run_politics(port: int, count: int, due: datetime | None) -> None:
-    jobs = Scheduler("bench", store=f"redis://127.0.0.1:{port}", lease_ttl=sized(10, 2), announce=False)
+def run_politics(url: str, count: int, due: datetime | None) -> None:
+    jobs = Scheduler("bench", store=url, lease_ttl=sized(10, 2), announce=False)
     schedule = f"{due.second} {due.minute} {due.hour} * * *" if due else "* * * * * *"
     for number in range(count):
         jobs.cron(schedule, name=f"job {number}")(job)
@@ -24,11 +25,11 @@ def run_politics(port: int, count: int, due: datetime | None) -> None:
     jobs.run()
 
 
-def run_apscheduler(port: int, count: int, due: datetime | None) -> None:
+def run_apscheduler(url: str, count: int, due: datetime | None) -> None:
     from apscheduler.schedulers.blocking import BlockingScheduler
 
     jobs = BlockingScheduler(timezone="UTC")
-    jobs.add_jobstore("redis", host="127.0.0.1", port=port)
+    jobs.add_jobstore("redis", host="127.0.0.1", port=urlsplit(url).port)
     fields = {"hour": due.hour, "minute": due.minute, "second": due.second} if due else {"second": "*"}
     for _ in range(count):
         jobs.add_job(job, "cron", misfire_grace_time=None, **fields)  # by default, it drops a run that is a second late
@@ -37,6 +38,6 @@ def run_apscheduler(port: int, count: int, due: datetime | None) -> None:
 
 
 if __name__ == "__main__":
-    library, port, count, *tick = sys.argv[1:]
+    library, url, count, *tick = sys.argv[1:]
     run = {"politics": run_politics, "APScheduler": run_apscheduler}[library]
-    run(int(port), int(count), datetime.fromtimestamp(int(tick[0]), UTC) if tick else None)
+    run(url, int(count), datetime.fromtimestamp(int(tick[0]), UTC) if tick else None)

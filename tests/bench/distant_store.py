@@ -1,4 +1,4 @@
-"""Jobs that are due together on a Redis that is 2 ms or 30 ms away, beside APScheduler with its Redis job store.
+"""Many jobs and shards on a distant Redis or memcached, beside APScheduler with its Redis job store.
 
 A proxy adds the latency and counts the round trips. The jobs are empty, so they never wait for a thread.
 """
@@ -6,40 +6,71 @@ A proxy adds the latency and counts the round trips. The jobs are empty, so they
 import contextlib
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from election import Register, open_register
+from election import Event, Register, open_register
+from politics import Scheduler
 from tests.bench import TINY, sized
 from tests.bench.election import Row, free
 from tests.support import warm
 from tests.support.processes import Process, running
+from tests.support.servers.memcached import Memcached
 from tests.support.servers.proxy import Proxy
 from tests.support.servers.redis import RedisServer
+from tests.support.slow_link import IdleShards, slow_link
 from tests.support.waiting import DEADLINE, until
 
 JOBS = sized(300, 3)
 NAMES = [f"bench/job {number}" for number in range(JOBS)]
+SHARDS = sized(256, 4)
+SERVERS: dict[str, Callable[[], RedisServer | Memcached]] = {"Redis": RedisServer, "memcached": Memcached}
 ROUND_TRIPS_MS = sized((2, 30), (2,))
+FAR_MS = max(ROUND_TRIPS_MS)
 MORE_PROCESSES = sized(3, 2)
-SETTLE_SECONDS = sized(20, 0)
+SETTLE_SECONDS = sized(10, 0)
 """Enough for the processes to start, and to write every job's record before the tick."""
 TIMEOUT_SECONDS = sized(300, DEADLINE)
 
 
 @dataclass(frozen=True)
 class Cost:
-    """What it took until a job started."""
+    """What it took to reach a goal."""
 
     seconds: float
     round_trips: int
 
     def __str__(self) -> str:
-        return f"{self.seconds:.1f} s, {self.round_trips / JOBS:.1f} round trips per job"
+        return f"{self.seconds:.1f} s, {self.round_trips} round trips"
 
 
-def scheduler(library: str, proxy: Proxy, *tick: int) -> contextlib.AbstractContextManager[Process]:
-    return running(sys.executable, "-m", "tests.bench._burst_scheduler", library, proxy.port, JOBS, *tick)
+@dataclass(frozen=True)
+class Store:
+    """A new server. `url` leads to it through `proxy`, and `register` directly."""
+
+    url: str
+    proxy: Proxy
+    register: Register
+
+    def move_away(self, round_trip_ms: int) -> None:
+        """Add the latency, and count the round trips from now."""
+        self.proxy.delay = round_trip_ms / 2000
+        self.proxy.request_count = 0
+
+
+@contextlib.contextmanager
+def new_store(kind: str) -> Iterator[Store]:
+    with (
+        SERVERS[kind]() as server,
+        slow_link(server.url) as (url, proxy),
+        contextlib.closing(open_register(server.url)) as register,
+    ):
+        proxy.delay = 0.0
+        yield Store(url, proxy, register)
+
+
+def scheduler(library: str, store: Store, *tick: int) -> contextlib.AbstractContextManager[Process]:
+    return running(sys.executable, "-m", "tests.bench._burst_scheduler", library, store.url, JOBS, *tick)
 
 
 def job_starts(processes: list[Process]) -> list[float]:
@@ -52,32 +83,65 @@ def all_await(register: Register, due: int) -> bool:
     return all(cell and f'"next":{due * 1000}'.encode() in cell.data for cell in cells)
 
 
-def burst(library: str, round_trip_ms: int, process_count: int = 1) -> Cost:
+def burst(library: str, kind: str, round_trip_ms: int, process_count: int = 1) -> Cost:
     """Measure from the tick until the last job starts, on a store that already has the jobs' records."""
-    with RedisServer() as server, Proxy(server.port) as proxy, contextlib.ExitStack() as stack:
-        register = stack.enter_context(contextlib.closing(open_register(server.url)))
-        free(register, *NAMES)
+    with new_store(kind) as store, contextlib.ExitStack() as stack:
+        free(store.register, *NAMES)
         warm.run([sys.executable, "-c", "pass"])  # or the start of the fork server would use up the time to settle
         due = int(time.time()) + SETTLE_SECONDS
         tick = () if TINY else (due,)  # a tiny run shares the host, so its processes could start after a fixed tick
-        processes = [stack.enter_context(scheduler(library, proxy, *tick)) for _ in range(process_count)]
+        processes = [stack.enter_context(scheduler(library, store, *tick)) for _ in range(process_count)]
         if library == "politics" and tick:
-            until(lambda: all_await(register, due), "the jobs' records; is this host busy?", due - time.time())
+            until(lambda: all_await(store.register, due), "the jobs' records; is this host busy?", due - time.time())
         time.sleep(max(0.0, due - time.time() - 0.1))
-        proxy.delay = round_trip_ms / 2000
-        proxy.request_count = 0
+        store.move_away(round_trip_ms)
         until(lambda: len(job_starts(processes)) >= JOBS, "the last job", TIMEOUT_SECONDS)
-        return Cost(max(job_starts(processes)) - due, proxy.request_count)
+        return Cost(max(job_starts(processes)) - due, store.proxy.request_count)
 
 
-def first_run(library: str, round_trip_ms: int) -> Cost:
+def first_run(kind: str) -> Cost:
     """Measure from the scheduler's start until the first job starts, on a new store."""
-    with RedisServer() as server, Proxy(server.port) as proxy:
-        proxy.delay = round_trip_ms / 2000
-        with scheduler(library, proxy) as process:
+    with new_store(kind) as store:
+        store.move_away(FAR_MS)
+        with scheduler("politics", store) as process:
             started = float(process.line("starting ").split()[1])
             starts = until(lambda: job_starts([process]), "the first job", TIMEOUT_SECONDS)
-            return Cost(min(starts) - started, proxy.request_count)
+            return Cost(min(starts) - started, store.proxy.request_count)
+
+
+def start_up(store: Store, worker: contextlib.AbstractContextManager[object], is_ready: Callable[[], bool]) -> Cost:
+    """Measure from a worker's start until it is ready."""
+    store.move_away(FAR_MS)
+    started = time.monotonic()
+    with worker:
+        until(is_ready, "the start-up", TIMEOUT_SECONDS)
+        return Cost(time.monotonic() - started, store.proxy.request_count)
+
+
+def restart(kind: str) -> Cost:
+    """Measure until a scheduler has read the records that an earlier one has left."""
+    events: list[Event] = []
+
+    def all_jobs_report(event_kind: str) -> bool:
+        return len({event.group for event in events if event.kind == event_kind}) == JOBS
+
+    with new_store(kind) as store:
+        free(store.register, *NAMES)
+        jobs = Scheduler("bench", store=store.url, announce=False, on_event=events.append)
+        for number in range(JOBS):
+            jobs.cron("0 3 29 2 *", name=f"job {number}")(lambda: None)
+        with jobs:
+            until(lambda: all_jobs_report("ended"), "the jobs' records")
+        events.clear()
+        return start_up(store, jobs, lambda: all_jobs_report("leaderless"))
+
+
+def claim_shards(kind: str) -> Cost:
+    """Measure until one worker owns all shards, which are free."""
+    with new_store(kind) as store:
+        free(store.register, *(f"bench/{shard}" for shard in range(SHARDS)))
+        worker = IdleShards(group="bench", shards=SHARDS, store=store.url, lease_ttl=10)
+        return start_up(store, worker, lambda: len(worker.owned) == SHARDS)
 
 
 def compare(what: str, cost: Cost, baseline: Cost) -> Row:
@@ -86,10 +150,16 @@ def compare(what: str, cost: Cost, baseline: Cost) -> Row:
 
 def rows() -> Iterator[Row]:
     for round_trip_ms in ROUND_TRIPS_MS:
-        where = f"{JOBS} jobs, {round_trip_ms} ms away"
-        alone = burst("politics", round_trip_ms)
-        yield compare(f"{where}: last start / APScheduler", alone, burst("APScheduler", round_trip_ms))
-        shared = burst("politics", round_trip_ms, MORE_PROCESSES)
-        yield compare(f"{where}: last start, {MORE_PROCESSES} processes / one", shared, alone)
-        new = first_run("politics", round_trip_ms)
-        yield compare(f"{where}: first start, new store / APScheduler", new, first_run("APScheduler", round_trip_ms))
+        baseline = burst("APScheduler", "Redis", round_trip_ms)
+        for kind in SERVERS:
+            what = f"{kind} {round_trip_ms} ms away: last start of {JOBS} jobs"
+            alone = burst("politics", kind, round_trip_ms)
+            yield compare(f"{what} / APScheduler on Redis", alone, baseline)
+            if round_trip_ms == FAR_MS:
+                shared = burst("politics", kind, round_trip_ms, MORE_PROCESSES)
+                yield compare(f"{what}, {MORE_PROCESSES} processes / one", shared, alone)
+    for kind in SERVERS:
+        where = f"{kind} {FAR_MS} ms away"
+        yield f"{where}: first start of {JOBS} jobs, new store", str(first_run(kind)), "", ""
+        yield f"{where}: a restart has read {JOBS} jobs", str(restart(kind)), "", ""
+        yield f"{where}: claim {SHARDS} shards", str(claim_shards(kind)), "", ""
