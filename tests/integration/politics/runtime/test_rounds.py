@@ -10,8 +10,10 @@ from dataclasses import replace
 import pytest
 
 from election import look
+from election.clock import SystemClock
 from politics.runtime import multi_lease
-from tests.support.registers import with_timeout
+from politics.worker.cron.job_list import JobListWriter, read_job_list
+from tests.support.registers import client, with_timeout
 from tests.support.slow_link import DistantGroup, IdleShards
 from tests.support.waiting import DEADLINE, SOON, until
 
@@ -75,6 +77,15 @@ def test_burst_shares_its_requests(group):
     group.hour = 1
     group.assert_that_each_job_runs_once()
     assert group.proxy.request_count < 4.5 * 60  # alone, a run takes six with its history
+
+
+def test_jobs_of_other_processes_are_checked_together(group):
+    names = group.add_jobs(50)
+    JobListWriter(group.register, group.name, set(names), SystemClock()).check_if_due()
+    with client(group.url) as register:
+        JobListWriter(register, group.name, {f"{group.name}/new"}, SystemClock()).check_if_due()
+    assert read_job_list(group.register, group.name) == {*names, f"{group.name}/new"}
+    assert group.proxy.request_count < 20
 
 
 def test_store_that_does_not_combine_gets_no_rounds(group, rounds, old_store):
