@@ -8,7 +8,7 @@ from politics import run_history
 from politics.worker.history import writer as writer_module
 from politics.worker.history.recorder import local_run
 from politics.worker.history.writer import HistoryWriter
-from tests.support.registers import client, with_prefix
+from tests.support.registers import client, with_prefix, with_timeout
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import SOON, until
 
@@ -66,6 +66,19 @@ def test_batch_without_a_response_loses_and_doubles_no_run(memcached, proxy, nam
     write(through(proxy), names)
     assert proxy.lost == 1
     assert histories(memcached.url, names) == {(1,)}
+
+
+def test_batch_that_never_arrives_is_written_again(memcached, proxy, names):
+    def go_silent_after_the_first_read(response):
+        if bytes(100) in response:
+            proxy.alter = bytes
+            proxy.forget()
+        return response
+
+    write(memcached.url, names)
+    proxy.alter = go_silent_after_the_first_read
+    write(with_timeout(3, through(proxy)), names, iteration=2)
+    assert histories(memcached.url, names) == {(2, 1)}
 
 
 def test_batch_that_conflicts_keeps_the_runs_of_both_writers(memcached, proxy, names):

@@ -136,7 +136,8 @@ def test_invalid_worker_is_rejected(settings: dict[str, Any], pattern: str) -> N
 
 
 @also_in_rounds
-def test_shards_rebalance_when_members_join_and_leave(make: Make) -> None:
+def test_shards_rebalance_when_members_join_and_leave(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(life_cycle, "UNCLAIMED_POLLS", 1000)  # or a stall would let a member exceed its share
     first = make()
     assert balanced(first) == [12]
     second, third = make(), make()
