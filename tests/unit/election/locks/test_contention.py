@@ -91,7 +91,7 @@ def reader(store):
     return ReadWriteLock("x", store=store, ttl=TTL).read
 
 
-def use(lock, timeout=None):
+def use(lock, timeout=DEADLINE):
     with lock.acquire(timeout) as term:
         return term.fence
 
@@ -126,7 +126,7 @@ def stuck_in_a_poll(pool, lock):
         may_write.wait()
         return {}
 
-    future = pool.submit(lock.wait_for, None, plan=plan)
+    future = pool.submit(lock.wait_for, DEADLINE, plan=plan)
     try:
         assert has_read.wait(DEADLINE)
         yield future
@@ -144,7 +144,7 @@ def test_stampede_is_served_without_a_rejected_write(store, proxy, pool):
     assert (id(store), "x") not in gate._gates.get()
 
 
-@pytest.mark.parametrize(("timeout", "limit"), [(0, DEADLINE), (0.05, DEADLINE), (None, 0.05)])
+@pytest.mark.parametrize(("timeout", "limit"), [(0, DEADLINE), (0.05, DEADLINE), (DEADLINE, 0.05)])
 def test_wait_at_the_gate_ends_at_the_timeout_or_the_limit(store, pool, monkeypatch, timeout, limit):
     monkeypatch.setattr(gate, "MIN_QUEUE_SECONDS", limit)
     with stuck_in_a_poll(pool, writer(store)) as stuck:
@@ -177,7 +177,7 @@ def test_gate_is_reentrant(store, pool):
             inner_fences.append(use(writer(store)))
         return {}
 
-    with pool.submit(writer(store).wait_for, None, plan=plan).result(SOON) as term:
+    with pool.submit(writer(store).wait_for, DEADLINE, plan=plan).result(SOON) as term:
         assert term.fence > inner_fences[0]
 
 
@@ -406,7 +406,7 @@ def test_reader_leaves_ahead_of_the_waiting_polls(store, proxy, pool):
     swaps = record_swaps(store)
     proxy.delay = 0.002
     with stuck_in_a_poll(pool, reader(store)) as stuck:
-        waiters = [pool.submit(reader(store).wait_for, None, plan=plan) for _ in range(10)]
+        waiters = [pool.submit(reader(store).wait_for, DEADLINE, plan=plan) for _ in range(10)]
         until(lambda: threads_at_gate(store) == 11)
         leaving = pool.submit(first.resign)
         until(lambda: threads_at_gate(store) == 12)
