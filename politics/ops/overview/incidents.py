@@ -13,7 +13,7 @@ MIN_INCIDENT_SECONDS = 3.0
 """Shorter incidents are not listed. A graceful handover takes less than this."""
 MAX_INCIDENTS = 200
 """The limit for open incidents, and separately for resolved ones."""
-QUOTING_KINDS = ("failed", "failing", "shards")
+QUOTING_KINDS = ("failed", "failing", "retrying", "shards")
 """The kinds whose text ends with a job's error or another cause. In the others, advice follows the first sentence."""
 FAILURE_KINDS = ("failing", "failed", "retrying")
 """The stages of one failure, most severe first."""

@@ -287,10 +287,11 @@ def test_resolved_incident_gives_no_advice() -> None:
     assert "web.example.com:7" in resolved
 
 
-def test_resolved_failure_keeps_the_whole_error() -> None:
+@pytest.mark.parametrize("kind", ["failed", "failing", "retrying"])
+def test_resolved_failure_keeps_the_whole_error(kind: str) -> None:
     text = "The last run failed: OSError: No space. Disk 2 is full"
-    incidents = IncidentLog({"failed": 0.0})
-    incidents.update("mailer", {"failed": (None, text)}, NOON)
+    incidents = IncidentLog({kind: 0.0})
+    incidents.update("mailer", {kind: (None, text)}, NOON)
     incidents.update("mailer", {}, NOON + 1)
     assert texts(incidents.to_json(NOON + 1)["past"]) == [text]
 
