@@ -13,6 +13,9 @@ Workers log a leadership claim every 20 ms, and every write to a file guarded by
 (`diary`). `report` checks it afterwards for overlapping terms and for slots repeated without `takeover`. A fenced-off
 write is normal: the process stalled between its last check and the write.
 
+With `--minutes`, the store is a 10 ms round trip away, and each worker's process also has a `crowd` of threads that
+take locks. `holds` checks that no lock has two holders, and that its fencing tokens increase.
+
 Every server is killed, restarted, kept down, frozen and partitioned. memcached is also flushed and forced to evict. A
 quorum's leader must survive the restart, replacement, freeze, flush or partition of any one server, and the report
 lists every gap. Losing two servers makes the store unavailable. With `--store sentinel`, Redis fails over while the
@@ -26,8 +29,8 @@ With `--job isolated`, the workers set `isolate_runs`, and run a job and a comma
 may write after a successor's election or first write. `--job thread` is the control: it runs the same job without the
 setting, and fails unless it finds such writes.
 
-**Longest time without a leader** in twelve runs on memcached (see docs/safety.md). The bound for a single fault is one
-lease, one poll and one second: 2.06 s.
+**Longest time without a leader** in twelve runs on memcached, without that latency or the crowd. The bound for a single
+fault is one lease, one poll and one second: 2.06 s.
 
     fault                       times   from its start     from its end
     answers to the leader cut      51           0.44 s           0.18 s
@@ -72,7 +75,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-from tests.hosts import writes
+from tests.hosts import holds, writes
 from tests.hosts.cluster import WORKER, Cluster
 from tests.hosts.faults import faults
 from tests.hosts.kinds import KINDS
@@ -87,6 +90,8 @@ LONG_FAULT_SECONDS = 1.8 * TTL
 """Duration in seconds of a fault that may end the leader's term."""
 SHORT_FAULT_SECONDS = 1.2 * TTL
 """Duration in seconds of a fault that must not end it. This is still longer than a lease."""
+STORE_LATENCY_SECONDS = 0.005
+"""The one-way latency of a healthy link in a random run. It makes the crowd's requests wait, and form batches."""
 JOB_OPTIONS = {"iteration_length": TTL / 2, "seconds": 3 * TTL, "grace": TTL / 2}
 """With `--job`, runs follow each other without a break, and outlast both a failover and a shutdown."""
 FIRST_JOB_FAULTS = ("leader paused", "leader killed", "leader cut from store", "leader terminated")
@@ -164,6 +169,26 @@ class Chaos:
         if fences != sorted(fences):
             report.overlaps.append("a write was accepted after one with a higher fencing token")
 
+    def check_locks(self, report: Report) -> None:
+        """Add the findings about the crowd's locks to the report, once the cluster has stopped."""
+        held = holds.read(self.cluster.diary.with_name(holds.FILE))
+        events = self.cluster.events
+        report.overlaps += holds.violations(held)
+        report.errors += {event["traceback"] for event in events if event["event"] == "lock raised"}
+        report.lock_figures["locks held"] = len(held)
+        report.lock_figures["swaps in failed batches"] = sum(event["event"] == "batch failed" for event in events)
+
+    def wait_for_locks(self) -> None:
+        """Wait until every running worker's crowd takes another lock, which shows that it has survived the faults."""
+        since = now()
+        path = self.cluster.diary.with_name(holds.FILE)
+
+        def have_all_locked() -> bool:
+            hosts = {hold.who.split("/")[0] for hold in holds.read(path) if hold.since > since}
+            return hosts.issuperset(filter(self.cluster.alive, self.cluster.workers))
+
+        until(have_all_locked, "a lock on every host")
+
 
 class JobChaos(Chaos):
     """For `--job`: injects each fault while the job and its command are writing, however long a run takes to start."""
@@ -228,6 +253,7 @@ def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover
         "sticky": rng.random() < 0.5 if minutes else True,
         "on_failover": rng.choice(["rerun", "skip"]) if minutes else "rerun",
         "fast_failover": fast_failover,
+        "lock_threads": KINDS[store].lock_threads if minutes else 0,
     }
     program = WORKER
     make_chaos: Callable[..., Chaos] = Chaos
@@ -239,11 +265,14 @@ def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover
         (directory / writes.FILE).touch()
     errors = []
     (directory / "effects").touch()
+    (directory / holds.FILE).touch()
     with Cluster(directory, rng, KINDS[store], fork_server, program, **options) as cluster:
         chaos = make_chaos(cluster, rng, stopping)
         try:
             if minutes:
+                cluster.set_store_latency(STORE_LATENCY_SECONDS)
                 chaos.rounds(60 * minutes)
+                chaos.wait_for_locks()
             else:
                 if store == "memcached":
                     threading.Thread(target=chaos.probe_store, daemon=True).start()
@@ -255,6 +284,7 @@ def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover
     report.errors += errors
     report.left_behind += cluster.surviving_processes
     chaos.check_writes(report)
+    chaos.check_locks(report)
     if minutes:
         print(f"seed {seed}, {store}, {json.dumps(options)}\n{report}", flush=True)
     else:

@@ -178,6 +178,12 @@ class Cluster:
             if "until" in event and event["t"] > self._last["t"]:
                 self._last = event
 
+    def set_store_latency(self, seconds: float) -> None:
+        """Set the one-way latency between the workers and the store, which remains when a fault is repaired."""
+        for worker, store in itertools.product(self.workers, self.stores):
+            self.network.wire(worker, store).latency = seconds
+            self.network.wire(store, worker).latency = seconds
+
     @contextlib.contextmanager
     def degrade_links(
         self, some: Sequence[str], others: Sequence[str], both_ways: bool = True, **how: Any

@@ -54,6 +54,7 @@ class Kind:
         volatile: A server loses its data when killed, and can be flushed or forced to evict (memcached).
         restarts_quickly: A restart takes less than a lease, so the leader survives it.
         replicated: One server is the master, and the others replicate it asynchronously (`SentinelHost`).
+        lock_threads: How many threads take locks in each process. Few, if the store does not combine their requests.
     """
 
     server: str
@@ -63,6 +64,7 @@ class Kind:
     volatile: bool = False
     restarts_quickly: bool = False
     replicated: bool = False
+    lock_threads: int = 16
 
 
 def memcached(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Memcached:
@@ -311,13 +313,15 @@ _memcacheds = functools.partial(Kind, "memcached", make=memcached, volatile=True
 KINDS = {
     "memcached": _memcacheds(url="memcached://{}"),
     "quorum": _memcacheds(url="quorum+memcached://{}", servers=3),
-    "sqlite": Kind("file", "sqlite:///{folder}/store.db", no_server, servers=0),
+    "sqlite": Kind("file", "sqlite:///{folder}/store.db", no_server, servers=0, lock_threads=2),
     "redis": Kind("redis", "redis://{}/0", redis, restarts_quickly=True),
     "sentinel": Kind("redis", "redis+sentinel://{}/mymaster", SentinelHost, servers=3, replicated=True),
     "postgresql": Kind("postgresql", "postgresql://postgres@{}/postgres", postgresql),
     "mysql": Kind("mysql", "mysql://politics@{}/politics", mysql),
     "etcd": Kind("etcd", "etcd://{}", etcd),
     "zookeeper": Kind("zookeeper", "zookeeper://{}", zookeeper),
-    "kubernetes": Kind("apiserver", "kubernetes://?kubeconfig={folder}/store/worker.kubeconfig&timeout=1", Kubernetes),
+    "kubernetes": Kind(
+        "apiserver", "kubernetes://?kubeconfig={folder}/store/worker.kubeconfig&timeout=1", Kubernetes, lock_threads=2
+    ),
 }
 """The valid values of `make chaos STORE=…`."""

@@ -78,11 +78,12 @@ class Host:
 
 @dataclass
 class Wire:
-    """The link from one host to another. `delay` is the mean in seconds."""
+    """The link from one host to another. A frame takes `latency` seconds, plus `delay` on average."""
 
     cut: bool = False
     loss: float = 0.0
     delay: float = 0.0
+    latency: float = 0.0
 
 
 class Network:
@@ -145,7 +146,7 @@ class Network:
                     wire = self._wires.get((key.data, target))
                     if wire is None or wire.cut or self._rng.random() < wire.loss:
                         continue
-                    at = time.monotonic() + wire.delay * self._rng.uniform(0.5, 1.5)
+                    at = time.monotonic() + wire.latency + wire.delay * self._rng.uniform(0.5, 1.5)
                     heapq.heappush(late, (at, next(order), self.hosts[target].port, frame))
             while late and late[0][0] <= time.monotonic():
                 _, _, port, frame = heapq.heappop(late)

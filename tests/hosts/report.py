@@ -55,6 +55,7 @@ class Report:
     after: dict[str, float] = field(default_factory=dict)
     recovery: dict[str, float] = field(default_factory=dict)
     job_figures: dict[str, int] = field(default_factory=dict)
+    lock_figures: dict[str, int] = field(default_factory=dict)
 
     @property
     def broken(self) -> list[str]:
@@ -76,6 +77,7 @@ class Report:
             "writes": self.effects,
             "writes fenced off": self.fenced_off,
             **self.job_figures,
+            **self.lock_figures,
             "processes left behind": len(self.left_behind),
             "longest time without a leader": f"{self.longest:.2f} s",
             f"single faults above {MAX_GAP_SECONDS:.2f} s": len(self.late),

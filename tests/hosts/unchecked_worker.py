@@ -17,6 +17,7 @@ from election import Event
 from election.events import EventKind
 from politics import Term
 from tests.hosts import writes
+from tests.hosts.crowd import Crowd
 from tests.support.programs.token_worker import STEP, Diarist, Diary, DiaryHandler
 
 SCRIPT = f'trap "" TERM; for _ in $(seq "$1"); do echo "$2 {writes.COMMAND}" >> "$3"; sleep {STEP}; done'
@@ -50,7 +51,9 @@ def main() -> None:
     diary = Diary(Path(sys.argv[1]))
     name = sys.argv[2]
     logging.basicConfig(level=logging.INFO, handlers=[DiaryHandler(diary, name)])
-    worker = UncheckedWorker(diary, name, **json.loads(sys.argv[3]))
+    options = json.loads(sys.argv[3])
+    Crowd(diary, name, options["store"]).start(options.pop("lock_threads", 0))
+    worker = UncheckedWorker(diary, name, **options)
     job = functools.partial(write_without_checking, diary.path.with_name(writes.FILE), round(worker.seconds / STEP))
     try:
         worker.process(job)

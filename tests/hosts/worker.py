@@ -2,7 +2,7 @@
 
     python -m tests.hosts.worker DIARY NAME '{"store": "memcached://…", "group": "pork", "seconds": 0.5}'
 
-A slot's duration is random, with a mean of `seconds`.
+A slot's duration is random, with a mean of `seconds`. `lock_threads` adds a `crowd`.
 """
 
 import json
@@ -13,6 +13,7 @@ from pathlib import Path
 
 from election import FenceGuard, StaleFence
 from politics import Term
+from tests.hosts.crowd import Crowd
 from tests.support.programs.token_worker import STEP, WORKS, Diarist, Diary, DiaryHandler, now
 
 
@@ -36,6 +37,7 @@ WORKS["fenced"] = write_with_fence
 if __name__ == "__main__":
     diary, name, options = Diary(Path(sys.argv[1])), sys.argv[2], json.loads(sys.argv[3])
     logging.basicConfig(level=logging.INFO, handlers=[DiaryHandler(diary, name)])
+    Crowd(diary, name, options["store"]).start(options.pop("lock_threads", 0))
     try:
         Diarist(diary, name, work="fenced", **options).process()
     finally:
