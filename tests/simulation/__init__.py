@@ -18,6 +18,7 @@ specialised worlds, and each one's module describes what it adds.
   out. One response is slow and the following ones are lost. A batch of swaps is only partly applied or acknowledged.
 - The store goes down, restarts (which resets its version counter), is flushed, or evicts records.
 - Clocks are days apart and drift by up to 1%.
+- In one world, the requests of many threads are combined, and their batches fail, land in part or land late.
 - In one world, memcached is replaced by an old, empty server.
 - In some worlds the record is corrupted, and an operator later runs `politics forget`. In one, the store is a file that
   is deleted.

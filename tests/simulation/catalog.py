@@ -6,12 +6,14 @@ from tests.simulation import (
     abandoned,
     backups,
     breakages,
+    broken_crowds,
     broken_sharing,
     broken_ticks,
     cancels,
     clean_start,
     crash_marks,
     crashes,
+    crowds,
     failing_hosts,
     failing_jobs,
     first_ticks,
@@ -51,12 +53,12 @@ from tests.simulation.ticks import LOSSLESS_TICK_FAULTS, TICK_FAULTS, ClockJumpW
 from tests.simulation.world import CORRUPTION_FAULTS, STANDARD_FAULTS, World
 
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
-CAUGHT += recoveries.CAUGHT
+CAUGHT += recoveries.CAUGHT + broken_crowds.CAUGHT
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT + cancels.CAUGHT
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
 CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT + refreshes.CAUGHT + reboots.CAUGHT
-NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT
+NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT + broken_crowds.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
 SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
@@ -94,6 +96,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *failing_jobs.SIMULATIONS,
     *refreshes.SIMULATIONS,
     *reboots.SIMULATIONS,
+    *crowds.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(

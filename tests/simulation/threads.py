@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import math
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from greenlet import GreenletExit, greenlet
+from greenlet import GreenletExit, getcurrent, greenlet
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -48,7 +49,8 @@ class Process:
 class Thread:
     """A stand-in for `threading.Thread`."""
 
-    def __init__(self, target: Callable[..., None], args: tuple[Any, ...] = (), **_: Any) -> None:
+    def __init__(self, target: Callable[..., None], args: tuple[Any, ...] = (), name: str = "", **_: Any) -> None:
+        self.name = name
         self.process = world().current_process()
         self.target, self.args = target, args
         self.green: greenlet | None = None
@@ -128,6 +130,9 @@ class Event:
     def clear(self) -> None:
         self._set = False
 
+    def wait(self, timeout: float = math.inf) -> bool:
+        return self.wait_until(timeout)
+
     def wait_until(self, seconds: float) -> bool:
         thread = _current_thread()
         if not self._set:
@@ -146,12 +151,14 @@ class Lock:
         self._queue: deque[tuple[Thread, int]] = deque()
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        assert timeout == -1, "a timed wait for a lock is not simulated"
+        end = math.inf if timeout == -1 else world().now + timeout
         while self._held:
-            if not blocking:
+            if not blocking or world().now >= end:
                 return False
             thread = _current_thread()
             self._queue.append((thread, thread.waiting))
+            if end < math.inf:
+                world().after(end - world().now, thread.resume, thread.waiting, None)
             thread.suspend()
         self._held = True
         return True
@@ -205,8 +212,12 @@ class _Simulated:
     """The simulated members of `threading`."""
 
     TIMEOUT_MAX = threading.TIMEOUT_MAX
-    Thread, Event, Lock, get_ident = Thread, Event, Lock, threading.get_ident
+    Thread, Event, Lock = Thread, Event, Lock
     get_native_id = threading.get_native_id
+
+    @staticmethod
+    def get_ident() -> int:
+        return id(getcurrent())
 
     @staticmethod
     def current_thread() -> Thread | None:
@@ -221,6 +232,18 @@ class Threading:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(_Simulated if threading.get_ident() == self._ours else threading, name)
+
+
+class Time:
+    """A replacement for the `time` module, likewise."""
+
+    def __init__(self) -> None:
+        self._ours = threading.get_ident()
+
+    def monotonic(self) -> float:
+        if threading.get_ident() != self._ours:
+            return time.monotonic()
+        return SimClock(world().current_process()).now()
 
 
 def simulate(place: Any, name: str, simulated: Callable[..., Any]) -> Any:
