@@ -24,7 +24,7 @@ class ReadyJob(Protocol):
 J = TypeVar("J", bound=ReadyJob)
 
 
-class Round(NamedTuple, Generic[J]):
+class JobRound(NamedTuple, Generic[J]):
     """The next round, and what it leaves to later ones."""
 
     jobs: Sequence[J]
@@ -35,7 +35,7 @@ class Round(NamedTuple, Generic[J]):
     """The jobs for later rounds, in their order."""
 
 
-def choose_round(ready: Sequence[J], free_threads: int, max_size: int) -> Round[J]:
+def choose_round(ready: Sequence[J], free_threads: int, max_size: int) -> JobRound[J]:
     """Return the next round. Fewer jobs remain after it than were ready, unless there were none.
 
     Args:
@@ -55,10 +55,10 @@ def choose_round(ready: Sequence[J], free_threads: int, max_size: int) -> Round[
         jobs.append(job)
         if job.expects_to_run:
             expected_runs += 1
-    return Round(jobs, room, ready[len(jobs) :])
+    return JobRound(jobs, room, ready[len(jobs) :])
 
 
-def _round_without_room(ready: Sequence[J], max_size: int) -> Round[J]:
+def _round_without_room(ready: Sequence[J], max_size: int) -> JobRound[J]:
     """Read the least overdue jobs, so that the others are still next when a thread becomes free."""
     jobs: list[J] = []
     remaining_count = len(ready)
@@ -68,7 +68,7 @@ def _round_without_room(ready: Sequence[J], max_size: int) -> Round[J]:
         remaining_count -= 1
         if not job.only_needs_room:  # or all waiting jobs would be read again whenever one thread becomes free
             jobs.append(job)
-    return Round(jobs, 0, ready[:remaining_count])
+    return JobRound(jobs, 0, ready[:remaining_count])
 
 
 def _may_join(job: ReadyJob, jobs: Sequence[ReadyJob], max_size: int) -> bool:
