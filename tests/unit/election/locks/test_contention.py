@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from election import Lock, NotElected, ReadWriteLock, Semaphore, look, open_register
+from election import Candidate, Lock, NotElected, ReadWriteLock, Semaphore, look, open_register
 from election.clock import SystemClock
 from election.lease import LeasePolicy
 from election.locks import gate
@@ -443,6 +443,29 @@ def test_readers_renewal_yields_after_four_conflicts(store, rival, pool):
 
         renewer.renew_due()
         assert term.written_at > written_at
+
+
+def test_many_readers_do_not_hold_up_the_renewal_of_another_lease(store):
+    clock = ShiftedClock()
+    renewer = LeaseRenewer(clock)
+    read = store.read
+
+    def slow_read(name):
+        clock.shift += 10
+        return read(name)
+
+    with contextlib.ExitStack() as held:
+        terms = [held.enter_context(unrenewed_reader(store, clock).attempt()) for _ in range(12)]
+        clock.shift = TTL / 3
+        due_at = clock.now()
+        other = Candidate(store, "y", LeasePolicy(ttl=60), clock=clock, renew_with=lambda _store, _term: None)
+        terms.append(held.enter_context(other.attempt()))
+        for term in terms:
+            renewer.add(term)
+        store.read = slow_read
+        while any(term.valid and term.written_at < due_at for term in terms):
+            renewer.renew_due()
+        assert all(term.valid for term in terms)
 
 
 def test_renewal_does_not_wait_for_a_reader_that_is_leaving(store, pool):
