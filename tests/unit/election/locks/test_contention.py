@@ -212,10 +212,13 @@ def test_tasks_that_are_canceled_at_the_gate_hold_nothing(store, proxy):
             await asyncio.to_thread(until, lambda: threads_at_gate(store) == 5)
             for task in tasks:
                 task.cancel()
+            await asyncio.sleep(0)  # the tasks tell their threads
         await asyncio.wait(tasks)
         assert all(task.cancelled() for task in tasks)
 
+    swaps = record_swaps(store)
     asyncio.run(main())
+    assert len(swaps) <= 2  # only the poll that had begun takes the lock, and releases it
     assert threads_at_gate(store) == 0
     assert not writer(store).locked()
 
