@@ -65,6 +65,11 @@ class View:
         )
 
     @property
+    def has_failed_batch(self) -> bool:
+        """Whether the takeover in `attempt` was in a batch that failed."""
+        return self.second_seq is not None
+
+    @property
     def is_vacant(self) -> bool:
         """Whether the record is vacant, so that it does not say whether there is a leader."""
         return self.record is not None and self.record.state is State.VACANT
