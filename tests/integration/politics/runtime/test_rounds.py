@@ -132,6 +132,25 @@ def test_events_of_a_round_come_in_order_and_not_from_its_threads(group):
         assert [event.kind for event, _ in events if event.group == name and event.kind in story] == story
 
 
+def test_job_starts_without_waiting_for_the_later_events_of_its_round(group):
+    elected = []
+    started = threading.Event()
+    saw_a_start = []
+
+    def on_event(event):
+        if group.hour and event.kind == "slot_started":
+            started.set()
+        elif group.hour and event.kind == "elected":
+            elected.append(event.group)
+            if len(elected) == 2:
+                saw_a_start.append(started.wait(SOON))
+
+    group.add_jobs(20)
+    group.start_scheduler(on_event=on_event)
+    group.hour = 1
+    assert until(lambda: saw_a_start) == [True]
+
+
 def test_most_overdue_jobs_start_first_although_they_wait_for_a_thread(group):
     elected = []
     group.add_jobs(16, hour=2)
