@@ -118,12 +118,17 @@ def breakage(rule: str, what: str, *patches: Patch, first: int = 0) -> Breakage:
 
 CAUGHT = (
     # This violates the store's contract, but gives no second leader, because a swap names the version that was read.
-    breakage("15", "a read joins one in flight", joins_request_in_flight("_read_together")),
+    breakage("15", "a read joins one in flight", joins_request_in_flight("_read_together"), first=2),
     breakage("15", "`remembers` joins a call in flight", joins_request_in_flight("_remembers_together"), first=3),
     breakage("15", "a fingerprint joins a call in flight", joins_request_in_flight("_ask_each_once"), first=7),
-    breakage("15", "the swap of a failed batch is resent", (election.cell, "swap_in_batch", resends), first=8),
+    breakage("15", "the swap of a failed batch is resent", (election.cell, "swap_in_batch", resends), first=1),
     breakage("15", "`proclaim` ignores a failed batch", (election.term, "repeat_if_batch_fails", ignores_failure)),
-    breakage("15", "a reader has no second try", (election.locks.shared_lease, "repeat_if_batch_fails", never_repeats)),
+    breakage(
+        "15",
+        "a reader has no second try",
+        (election.locks.shared_lease, "repeat_if_batch_fails", never_repeats),
+        first=7,
+    ),
     breakage(
         "15", "a reader counts a join whose batch has failed", (SharedCell, "swap", unconfirmed_join_counts), first=7
     ),
