@@ -47,7 +47,8 @@ async def count_locks(end):
 
 
 async def main():
-    await count_locks(end=0)  # connects, and on a new store waits for one lease
+    for _ in range(2):  # connect, and wait until a new store grants new names, which takes memcached over one lease
+        await count_locks(end=0)
     started = time.perf_counter()
     count = await count_locks(started + seconds)
     print(count, time.perf_counter() - started)
