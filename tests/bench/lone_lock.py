@@ -17,8 +17,8 @@ from tests.support.servers.redis import RedisServer
 
 PROGRAM = Path(__file__).with_name("_lone_lock.py")
 TTL_SECONDS = sized(10, 3)
-TURNS = sized(15, 1)
-LOCKS_PER_TURN = sized(300, 2)
+TURNS = sized(40, 1)
+LOCKS_PER_TURN = sized(100, 2)
 
 
 def start(packages: Path, url: str) -> subprocess.Popen[str]:
