@@ -11,12 +11,13 @@ from election import Candidate, LeasePolicy, Lock, Register, look
 from election.batching import swap_in_batch
 from election.record import Record, State
 from election.register import Swap
-from election.stores.connections.combining_register import _combiner_of, combines_requests
+from election.stores.connections.combining_register import _combiner_of, combines_requests, is_distant
 from election.stores.memcached.register import MemcachedRegister
 from tests.contract.conftest import each_store, kinds
 from tests.support.registers import with_prefix, with_timeout
 from tests.support.servers.kubernetes import Kubernetes
 from tests.support.servers.proxy import Proxy
+from tests.support.slow_link import slow_link
 from tests.support.stores import KINDS
 from tests.support.waiting import DEADLINE, SOON, until
 
@@ -166,6 +167,17 @@ def test_free_locks_under_a_prefix_share_their_round_trips(stores, opened, names
         proxy.request_count = 0
         together(register, [partial(take, name) for name in names])
         assert proxy.request_count < 1.5 * CROWD  # alone, each needs three
+
+
+def test_only_single_cells_measure_the_distance(memcached, opened, names):
+    """A poll of hundreds of leases is slow on loopback too, where rounds would only cost CPU."""
+    with slow_link(f"memcached://127.0.0.1:{memcached.port}") as (url, _proxy):
+        register = opened(url)
+        register.versions(names)
+        register.read_many(names)
+        assert not is_distant(register)
+        register.read(names[0])
+        assert is_distant(register)
 
 
 def test_batch_indexes_the_cells_that_it_recreates(own_memcached, opened, names):

@@ -27,7 +27,8 @@ MAX_DIRECT_CALLERS = 3
 DISTANT_SECONDS = 0.002
 """A shorter round trip costs less than the threads and pauses that would save it."""
 MAX_PAUSE_SECONDS = 0.01
-ROUND_TRIP_SAMPLES = 16
+ROUND_TRIP_SAMPLES = 64
+"""On a host that is short of CPU, dozens of requests in a row can be slow even on loopback."""
 
 SendBatch = Callable[[list[Any]], Sequence[Any]]
 """Takes the arguments of several requests, and returns a result or a `StoreUnavailable` for each. Requests with the
@@ -92,8 +93,18 @@ class Combiner:
 
     # The callers' side.
 
-    def call(self, send_alone: Callable[[A], T], send_batch: SendBatch, argument: A, *, is_write: bool = False) -> T:
+    def call(
+        self,
+        send_alone: Callable[[A], T],
+        send_batch: SendBatch,
+        argument: A,
+        *,
+        is_write: bool = False,
+        is_bulk: bool = False,
+    ) -> T:
         """Return `send_alone(argument)`, or this argument's result from a call of `send_batch` that starts later.
+
+        A request for several cells `is_bulk`. It can take long even on loopback, so it does not measure the round trip.
 
         Raises:
             BatchFailed: this is a write, and its batch has failed. Any other error comes from `send_alone`.
@@ -110,6 +121,8 @@ class Combiner:
                     raise result
                 if result is not _SEND_ALONE:
                     return cast(T, result)
+            if is_bulk:
+                return send_alone(argument)
             return self._send_and_measure(send_alone, argument)
         finally:
             self._callers.discard(thread)
