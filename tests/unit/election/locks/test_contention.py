@@ -471,6 +471,33 @@ def test_many_readers_do_not_hold_up_the_renewal_of_another_lease(store):
         assert all(term.valid for term in terms)
 
 
+def test_other_leases_do_not_starve_the_renewals_of_many_readers(store):
+    clock = ShiftedClock()
+    renewer = LeaseRenewer(clock)
+    other_names = [f"other {number}" for number in range(10)]
+    write_records(store, other_names)
+    swap_many = store.swap_many
+
+    def slow_batch(swaps):
+        clock.shift += TTL / 10
+        return swap_many(swaps)
+
+    with contextlib.ExitStack() as held:
+        terms = [held.enter_context(unrenewed_reader(store, clock).attempt()) for _ in range(30)]
+        for name in other_names:  # one of these is always due
+            clock.shift += TTL / 30
+            other = Candidate(store, name, LeasePolicy(ttl=TTL), clock=clock, renew_with=lambda *_: None)
+            terms.append(held.enter_context(other.attempt()))
+        due_at = clock.now()
+        for term in terms:
+            renewer.add(term)
+        store.swap_many = slow_batch
+        while any(term.valid and term.written_at < due_at for term in terms):
+            renewer.renew_due()
+            clock.shift += TTL / 100
+        assert all(term.valid for term in terms)
+
+
 def test_renewal_does_not_wait_for_a_reader_that_is_leaving(store, pool):
     term = unrenewed_reader(store).attempt()
     with stuck_in_a_poll(pool, reader(store)) as stuck:
