@@ -7,7 +7,7 @@ from election.cell import write_orders
 from election.record import PAUSED, is_retired
 from election.testing import Fault
 from politics import Scheduler
-from politics.ops.overview.control import retire_all
+from politics.ops.overview.control import CommandRejected, retire_all
 from politics.ops.pause import set_paused
 
 JOBS = ["shop/a", "shop/b", "shop/c"]
@@ -57,4 +57,18 @@ def test_outage_during_the_batch_says_that_it_may_have_landed(register):
 
     register.before = cut
     with pytest.raises(StoreUnavailable, match="anyway"):
+        list(set_paused(register, "shop", paused=True))
+
+
+@pytest.mark.parametrize(("failing", "error"), [("read", StoreUnavailable), ("swap", CommandRejected)])
+def test_error_that_ends_with_a_period_gets_no_second_one(register, failing, error):
+    called = set()
+
+    def close(method):
+        called.add(method)
+        if "swap_many" in called and method in ("swap_many", failing):
+            raise StoreUnavailable("Connection closed by server.")
+
+    register.before = close
+    with pytest.raises(error, match=r"by server\. .* anyway"):
         list(set_paused(register, "shop", paused=True))
