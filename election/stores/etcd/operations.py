@@ -35,10 +35,14 @@ def delete(key: str) -> Json:
     return {"request_delete_range": {"key": base64(key)}}
 
 
-def key_range(key: str, *, keys_only: bool = False, prefix_match: bool = False) -> Json:
-    """Read a key, or with `prefix_match` all keys that have it as a prefix."""
-    keys = prefix_range(key) if prefix_match else {"key": base64(key)}
-    return {"request_range": keys | {"keys_only": keys_only}}
+def key_range(key: str, *, keys_only: bool = False) -> Json:
+    """Read a key."""
+    return {"request_range": {"key": base64(key), "keys_only": keys_only}}
+
+
+def key_page(low: bytes, high: bytes, limit: int) -> Json:
+    """List the first `limit` keys with `low <= key < high`, without their values."""
+    return {"request_range": {"key": base64(low), "range_end": base64(high), "limit": str(limit), "keys_only": True}}
 
 
 def prefix_range(prefix: str) -> Json:
