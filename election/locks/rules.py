@@ -53,6 +53,12 @@ def seems_held(first: View, view: View, wall_ms: int) -> bool:
     return changed or abs(wall_ms - record.at_ms) < record.ttl_ms
 
 
+def was_held_between(first: View, view: View) -> bool:
+    """Return whether a holder has taken and released the lease between two views of it."""
+    is_released = view.record is not None and view.record.state is State.OPEN
+    return is_released and view.fence > first.fence
+
+
 def sharers_seem_dead(view: View, kept_out_since: float, now: float) -> bool:
     """Return whether the listed sharers have all missed a renewal while a writer has kept new ones out.
 
