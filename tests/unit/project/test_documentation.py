@@ -122,8 +122,8 @@ def test_monitoring_page_lists_exactly_the_event_kinds() -> None:
     assert {*named} ^ {*map(str, EventKind)} == set(), "these are only in the table, or only in EventKind"
 
 
-def test_design_page_lists_exactly_the_record_fields() -> None:
-    table = (ROOT / "docs/design.md").read_text().partition("## The record")[2].partition("## ")[0]
+def test_contributing_lists_exactly_the_record_fields() -> None:
+    table = (ROOT / "CONTRIBUTING.md").read_text().partition("### Record fields")[2].partition("## ")[0]
     named = {name for row in re.findall(r"^\| (`.*?) \|", table, re.M) for name in re.findall(r"`(\w+)`", row)}
     assert named ^ {"v", "takeover", *_FIELD_TYPES} == set(), (
         "these are only in the table, or only in election/record.py"
@@ -225,14 +225,23 @@ def test_documented_make_targets_exist(page: Path) -> None:
     assert set(re.findall(r"^ {4}make ([a-z]+)", page.read_text(), re.MULTILINE)) <= targets
 
 
-def test_files_in_the_design_layout_exist() -> None:
-    text = (ROOT / "docs/design.md").read_text().split("## Layout")[1].split("## ")[0]
+def test_files_in_the_layout_exist() -> None:
+    text = (ROOT / "CONTRIBUTING.md").read_text().split("### Layout")[1].split("## ")[0]
     package, listed = "", []
     for indent, name in re.findall(r"^ {4}(  )?([\w.]+(?:/|\.py)) ", text.replace("/\n", "/ \n"), re.MULTILINE):
         package = package if indent else name
         listed.append(package + name if indent else name)
     assert "election/rules.py" in listed
     assert [path for path in listed if not (ROOT / path).exists()] == []
+
+
+def test_files_in_the_design_tour_exist() -> None:
+    """The tour leaves out the directories that it has already named."""
+    named = re.findall(r"`([\w/]+\.py)`", (ROOT / "docs/design.md").read_text())
+    folders = ("politics", "election", "discovery", "tests/unit/project")
+    files = [path for folder in folders for path in ROOT.glob(f"{folder}/**/*.py")]
+    assert "election/rules.py" in named
+    assert [name for name in named if not any(path.match(name) for path in files)] == []
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=name_of)
