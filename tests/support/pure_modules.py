@@ -42,6 +42,7 @@ PURE = {
         "politics/integrations/beat_record.py",
         "politics/ops/command/leases.py",
         "politics/ops/doctor/clocks.py",
+        "politics/ops/doctor/evictions.py",
         "politics/ops/doctor/findings.py",
         "politics/ops/doctor/memcached.py",
         "politics/ops/doctor/host.py",

@@ -1,4 +1,4 @@
-"""Parses Redis URLs into the arguments of a redis-py connection, the number of replicas and the Sentinels."""
+"""Parses Redis URLs into the arguments of a redis-py connection, the Sentinels and our own options."""
 
 import inspect
 import re
@@ -50,6 +50,16 @@ def pop_replicas(parts: SplitResult, options: dict[str, str], *, sentinel: bool)
     if not re.fullmatch("[0-9]", text) or (sentinel and text == "0"):
         raise ValueError(f"replicas={text} is invalid. Use the number of replicas that are deployed, from 1 to 9")
     return int(text)
+
+
+def pop_volatile_evictions(parts: SplitResult, options: dict[str, str]) -> bool:
+    """Remove the `evictions` option, and return whether it declares that no cell gets an expiry. Raises ValueError."""
+    if "evictions=" in parts.query.split("&"):  # `options` omits it
+        raise ValueError("evictions= is empty. Check for an unset variable")
+    text = options.pop("evictions", None)
+    if text not in (None, "volatile"):
+        raise ValueError(f"evictions={text} is invalid. Use evictions=volatile, or remove the option")
+    return text == "volatile"
 
 
 def pop_settings(parts: SplitResult, options: dict[str, str]) -> dict[str, Any]:

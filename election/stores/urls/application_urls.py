@@ -121,7 +121,7 @@ def with_own_options(parts: SplitResult) -> SplitResult:
         return parts._replace(query="&".join(merge_mysql_tls(fields)))
     if family in ("redis", "rediss"):
         fields = _own_fields(parts, REDIS_CLIENT_OPTIONS, REDIS_OPTION_ALIASES)
-        _reject_contradictions(fields, "db", "username", "password")
+        _reject_contradictions(fields, "db", "username", "password", "evictions")
         _reject_contradictions(fields, "ssl_check_hostname", "ssl_ca_certs", "ssl_min_version")
         fields = merge_redis_tls(fields)
         return _move_login(parts._replace(query="&".join(fields)))

@@ -13,7 +13,7 @@ PASSWORD_KEY = re.compile(
 """The key before a secret in libpq, ADO.NET, JDBC, JSON or YAML syntax."""
 _NEXT_OPTION = re.compile(
     r"&(?:ssl[\w-]*|host|hostaddr|port|user|db|dbname|\w*timeout|ca|cert|key|socket|durable|prefix|replicas"
-    r"|sentinel_username)="
+    r"|evictions|sentinel_username)="
 )
 """The start of a known option. Only that ends a password in a query, which may contain an unescaped `&`."""
 _SCHEME = re.compile(r"""[\s"']*(?:b["'])?(?:jdbc:)?([\w+.-]+)://""")
