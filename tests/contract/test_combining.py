@@ -13,13 +13,15 @@ from election.record import Record, State
 from election.register import Swap
 from election.stores.connections.combining_register import _combiner_of, combines_requests, is_distant
 from election.stores.memcached.register import MemcachedRegister
+from election.witness import WITNESS_CELL, confirm_no_loss
 from tests.contract.conftest import each_store, kinds
+from tests.support.queues import full_front
 from tests.support.registers import with_prefix, with_timeout
 from tests.support.servers.kubernetes import Kubernetes
 from tests.support.servers.proxy import Proxy
 from tests.support.slow_link import slow_link
 from tests.support.stores import KINDS
-from tests.support.waiting import DEADLINE, SOON, until
+from tests.support.waiting import DEADLINE, SOON, STEADY_TTL, until
 
 CROWD = 24
 TTL = 600
@@ -152,6 +154,42 @@ def test_renewal_bypasses_the_crowd(stores, names, no_stragglers):
         reads = [pool.submit(register.read, name) for name in names]
         assert all(register.swap_many([term.begin_renewal().swap]))
         assert not any(read.done() for read in reads)
+
+
+def test_renewer_and_sender_overtake_callers_that_are_on_their_own(memcached, opened, name):
+    register = opened(with_timeout(SOON, memcached.url))
+    make_free(register, [name])
+    with (
+        ThreadPoolExecutor(1) as pool,
+        Lock(name, store=register, ttl=STEADY_TTL) as term,
+        full_front(register._holder.get().queue),
+    ):
+        alone = pool.submit(register.swap, f"{name} alone", b"data", None)
+        taken_at = term.written_at
+        until(lambda: term.written_at > taken_at, "a renewal")
+        assert all(together(register, [partial(register.read, name)]))
+        assert not alone.done()
+
+
+@each_combining_store
+def test_combiner_sees_the_outcome_of_a_request_that_it_has_not_sent(stores, name):
+    register = stores.client()
+    outcomes = _combiner_of(register)._outcomes
+    outcomes.record_failure("timed out")
+    outcomes.record_failure("timed out")
+    register.swap(name, b"data", None)
+    assert not outcomes.is_outage
+
+
+@pytest.mark.parametrize("stores", kinds(lambda kind: kind is KINDS["redis"]), indirect=True)
+def test_waiters_write_the_witness_in_one_batch(stores, monkeypatch):
+    register = stores.client()
+    monkeypatch.setattr(register, "loss_fingerprint", lambda: ("abc", 60.0))
+    stored = register.read(WITNESS_CELL)
+    monkeypatch.setattr(register, "read", lambda _name: stored)  # so that each waiter's first request is its write
+    batches = count_calls(monkeypatch, register, "swap_batch")
+    assert all(together(register, [partial(confirm_no_loss, register, 10.0, 0.0)] * CROWD))
+    assert len(batches) == 1
 
 
 @pytest.mark.parametrize("stores", kinds(lambda kind: kind is KINDS["redis"]), indirect=True)

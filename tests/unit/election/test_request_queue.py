@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import functools
 import math
 from concurrent.futures import ThreadPoolExecutor, wait
 
@@ -10,7 +11,8 @@ import pytest
 
 from election import Lock, ReadWriteLock, Semaphore, StoreUnavailable, open_register, request_queue
 from election.locks.shared_lease import writer_lease_name
-from election.request_queue import RequestQueue, call_with_deadline
+from election.request_queue import PLACES_AT_FRONT, RequestQueue, call_with_deadline, make_thread_urgent
+from tests.support.queues import full_front
 from tests.support.waiting import DEADLINE, until
 
 PASSED = 0.0
@@ -103,6 +105,37 @@ def test_thread_that_inherits_the_context_has_no_deadline(pool):
         waiter = pool.submit(context.run, request, queue)
         assert stays_through_failures(queue, waiter)
     assert waiter.result(DEADLINE) == "sent"
+
+
+def test_callers_that_give_up_leave_their_places_at_the_front(pool):
+    queue = RequestQueue()
+    with queue:
+        for _ in range(PLACES_AT_FRONT):
+            overdue = pool.submit(call_with_deadline, PASSED, request, queue)
+            until(functools.partial(leaves_after_a_failure, queue, overdue))
+        patient = pool.submit(request, queue)
+        assert stays_through_failures(queue, patient)
+    assert patient.result(DEADLINE) == "sent"
+
+
+def test_only_an_urgent_thread_passes_a_full_front(pool):
+    def urgent_request():
+        make_thread_urgent()
+        heir = pool.submit(contextvars.copy_context().run, request, queue)
+        return request(queue), heir
+
+    queue = RequestQueue()
+    with full_front(queue):
+        result, heir = pool.submit(urgent_request).result(DEADLINE)
+        assert result == "sent"
+        assert not wait([heir], timeout=0.05).done
+    assert heir.result(DEADLINE) == "sent"
+
+
+def test_main_thread_takes_no_place_that_its_signal_handler_could_block(pool):
+    queue = RequestQueue()
+    with full_front(queue):
+        assert request(queue) == "sent"
 
 
 def test_release_during_an_overdue_acquisition_is_sent(pool, store):

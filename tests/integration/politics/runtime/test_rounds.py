@@ -79,6 +79,19 @@ def test_burst_shares_its_requests(group):
     assert group.proxy.request_count < 4.5 * 60  # alone, a run takes six with its history
 
 
+def test_rounds_resume_with_the_first_lease_that_is_won_after_an_outage(group, rounds):
+    kinds = []
+    group.add_jobs(20)
+    group.start_scheduler(threads=20, on_event=lambda event: kinds.append(event.kind))
+    group.proxy.refuse()
+    until(lambda: "store_silent" in kinds)
+    rounds.clear()
+    group.hour = 1
+    group.proxy.accept()
+    group.assert_that_each_job_runs_once()
+    assert len(set().union(*rounds)) > 10
+
+
 def test_jobs_of_other_processes_are_checked_together(group):
     names = group.add_jobs(50)
     JobListWriter(group.register, group.name, set(names), SystemClock()).check_if_due()

@@ -1,11 +1,12 @@
-"""When a lock with a timeout gives up: after a rejected swap, and behind dead and live readers."""
+"""When a lock with a timeout gives up: after a rejected or late swap, and behind dead and live readers."""
 
 import contextlib
+import os
 from collections.abc import Callable
 
 import pytest
 
-from election import Lock, NotElected, ReadWriteLock, Register, Semaphore
+from election import Lock, NotElected, ReadWriteLock, Register, Semaphore, request_queue
 from election.cell import LeaseCell, write_orders
 from election.clock import SystemClock
 from election.lease import LeasePolicy
@@ -25,9 +26,9 @@ def store() -> FaultyStore:
     return FaultyStore(SystemClock())
 
 
-def overtaken(store: FaultyStore, rival: Callable[[], object]) -> Register:
-    """Return a client that lets `rival` run just before its first swap."""
-    pending = [rival]
+def overtaken(store: FaultyStore, rival: Callable[[], object], times: int = 1) -> Register:
+    """Return a client that lets `rival` run just before each of its first swaps."""
+    pending = [rival] * times
 
     def before(method: str) -> None:
         if method == "swap" and pending:
@@ -71,7 +72,82 @@ def test_command_does_not_win_the_race(store):
         assert term.valid
 
 
+def exclusive(link, **options):
+    return Lock("x", store=link, **options)
+
+
+def permit(link, **options):
+    return Semaphore("x", 1, store=link, **options)
+
+
+def reader(link, **options):
+    return ReadWriteLock("x", store=link, **options).read
+
+
+def loses_five_races(store, make):
+    """Return a lock whose rival comes and goes between each of its first five reads and swaps."""
+    rival = make(store.link(), ttl=600)
+    rival.acquire().resign()
+    return make(overtaken(store, lambda: rival.acquire().resign(), times=5), ttl=600)
+
+
+@pytest.mark.parametrize("make", [exclusive, permit])
+def test_overdue_caller_gives_up_if_others_keep_winning(store, make, monkeypatch):
+    monkeypatch.setattr(request_queue, "MIN_QUEUE_SECONDS", 0.0)
+    with pytest.raises(NotElected):
+        loses_five_races(store, make).acquire(timeout=0)
+
+
+@pytest.mark.parametrize(("make", "queue_seconds"), [(exclusive, 600), (permit, 600), (reader, 0)])
+def test_races_are_retried_until_the_queue_deadline_and_always_by_readers(store, make, queue_seconds, monkeypatch):
+    monkeypatch.setattr(request_queue, "MIN_QUEUE_SECONDS", queue_seconds)
+    with loses_five_races(store, make).acquire(timeout=0) as term:
+        assert term.valid
+
+
+def test_overdue_caller_retries_races_that_no_holder_has_won(store, monkeypatch):
+    monkeypatch.setattr(request_queue, "MIN_QUEUE_SECONDS", 0.0)
+    exclusive(store.link()).acquire().resign()
+    link = overtaken(store, lambda: write_orders(store.link(), "x", lambda _record: {"number": link.calls}), times=5)
+    with exclusive(link).acquire(timeout=0) as term:
+        assert term.valid
+
+
+def test_full_semaphore_names_each_process_once(store):
+    semaphore = Semaphore("x", 3, store=store.link(), ttl=600)
+    with semaphore, semaphore, semaphore, pytest.raises(NotElected, match="3 of 3") as refusal:
+        semaphore.acquire(timeout=0)
+    assert str(refusal.value).count(f":{os.getpid()}") == 1
+
+
 TTL = 10
+
+
+def confirmed_late(test: Rehearsal, make, delays: list[float]):
+    """Return a free lock. Each of its swaps takes the next of `delays`, and removes it from the list."""
+    make(test.store.link(), ttl=TTL).acquire().resign()
+
+    def before(method: str) -> None:
+        if method == "swap" and delays:
+            test.clock.advance(delays.pop())
+
+    link = test.store.link()
+    link.before = before
+    return make(link, ttl=TTL)
+
+
+@pytest.mark.parametrize("make", [exclusive, permit, reader])
+def test_own_late_takeover_is_waited_out(make):
+    with Rehearsal() as test, confirmed_late(test, make, [0.999 * TTL]).acquire(timeout=1) as term:
+        assert term.valid
+
+
+@pytest.mark.parametrize("make", [exclusive, permit, reader])
+def test_second_late_takeover_blames_the_ttl(make):
+    delays = [2 * TTL] * 10
+    with Rehearsal() as test, pytest.raises(NotElected, match="too slow"):
+        confirmed_late(test, make, delays).acquire(timeout=1)
+    assert len(delays) == 8
 
 
 def take_and_die(test: Rehearsal, kind: type[LockCandidate], name: str) -> None:
