@@ -20,7 +20,7 @@ DAYS = sized(31, 1)
 SAMPLE_SECONDS = sized(600, 10)
 ROUNDS = sized(4, 1)
 SCHEDULES = ["30 2 * * *", "0 3 * * *", "0 6 * * 1", "0 4 1 * *", "0 18 * * 1-5"]
-RELEASE_0_8 = "c2243671"
+BASELINE = "0.8.0"
 ADVANCE_PROGRAM = """
 import sys
 import time
@@ -102,7 +102,7 @@ def hour_row() -> Row:
     released = 0.0
     for _ in range(ROUNDS):  # alternate, because a machine's speed varies
         current += advance_in_subprocess(ROOT) / ROUNDS
-        released += advance_in_subprocess(packages_of(RELEASE_0_8)) / ROUNDS
+        released += advance_in_subprocess(packages_of(BASELINE)) / ROUNDS
     return (
         "fake clock: an hour of advance with a nightly worker, CPU against 0.8.0",
         f"{current:.1f} s, {released:.1f} s",

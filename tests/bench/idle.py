@@ -19,7 +19,7 @@ from tests.released import unpack
 from tests.support.processes import ROOT
 from tests.support.servers.memcached import Memcached
 
-BASELINE_COMMIT = "f9e8458b"
+BASELINE = "0.4.0"
 SETTLE_SECONDS = sized(20.0, 0.0)
 """Enough for the first election in a new memcached, and for the announcements of a new process."""
 IDLE_SECONDS = sized(60.0, 0.5)
@@ -109,6 +109,6 @@ def compare(kind: str, baseline: Path, folder: str) -> Iterator[Row]:
 def rows() -> Iterator[Row]:
     """Yield the rows of this benchmark."""
     with tempfile.TemporaryDirectory() as folder:
-        baseline = unpack(BASELINE_COMMIT, Path(folder, "baseline"))
+        baseline = unpack(BASELINE, Path(folder, "baseline"))
         for kind in KINDS:
             yield from compare(kind, baseline, folder)

@@ -19,7 +19,7 @@ from tests.hosts.network import INSIDE, Network, require
 from tests.released import unpack
 from tests.support.processes import ROOT
 
-BASELINE = "5d01fb4"
+BASELINE = "0.3.0.dev0"
 WORKER_COUNTS = [int(count) for count in os.environ.get("BENCH_MDNS_WORKERS", sized("50,100", "2")).split(",")]
 SECONDS = float(os.environ.get("BENCH_MDNS_SECONDS", sized("20", "2")))
 """How long workers settle, and then how long their CPU time is measured."""

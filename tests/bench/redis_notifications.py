@@ -17,7 +17,7 @@ from tests.released import packages_of
 from tests.support.processes import ROOT
 from tests.support.servers.redis import RedisServer
 
-BASELINE = "74a5717f"
+BASELINE = "0.9.0"
 """Release 0.9.0, which subscribes to a pattern."""
 WRITES_PER_SECOND = 600
 """As many as 300 brief locks cause."""

@@ -20,7 +20,7 @@ from tests.support.processes import ROOT, python
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import until
 
-BASELINE = "c2243671"
+BASELINE = "0.8.0"
 """Release 0.8.0."""
 PAIRS = sized(21, 1)
 WORKER = """

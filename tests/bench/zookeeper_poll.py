@@ -16,7 +16,7 @@ from tests.support.processes import ROOT, run
 from tests.support.registers import with_timeout
 from tests.support.waiting import SOON
 
-BASELINE_COMMIT = "74a5717f"
+BASELINE = "0.9.0"
 JOBS = sized(1000, 2)
 NAMES = [f"bench/job-{number}" for number in range(JOBS)]
 RECORD = b"x" * 260
@@ -42,7 +42,7 @@ print(statistics.median(costs))
 
 
 def rows() -> Iterator[Row]:
-    folders = (packages_of(BASELINE_COMMIT), ROOT)
+    folders = (packages_of(BASELINE), ROOT)
     costs = {folder: list[float]() for folder in folders}
     with serving(KINDS["zookeeper"]) as (url, _):
         patient_url = with_timeout(SOON, url)

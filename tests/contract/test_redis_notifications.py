@@ -339,7 +339,7 @@ def test_release_that_uses_the_pattern_and_this_one_hear_each_other(server):
     url = f"{server.url}?timeout={SOON:g}"
     with client(url) as register:
         question = subscribed(register, "question")
-        released = ("env", f"--chdir={packages_of('74a5717f')}", sys.executable)
+        released = ("env", f"--chdir={packages_of('0.9.0')}", sys.executable)
         with running(*released, "-c", EXCHANGE, url) as process:
             until(lambda: question.count > 1 and register.read("question"))
             assert server.client.pubsub_numpat() == 1

@@ -34,18 +34,18 @@ os._exit(0)
 
 
 @pytest.mark.parametrize(
-    ("commit", "stores"),
-    [(FIRST, "sqlite"), (FIRST, "memcached"), *((commit, "sharded") for commit in LATER)]
+    ("release", "stores"),
+    [(FIRST, "sqlite"), (FIRST, "memcached"), *((release, "sharded") for release in LATER)]
     + [
-        pytest.param(commit, *each.values, marks=each.marks)
-        for commit in LATER
+        pytest.param(release, *each.values, marks=each.marks)
+        for release in LATER
         for each in released_kinds()
-        if (commit, *each.values) != ("f83f0f4", "mysql")  # it had no MySQL store
+        if (release, *each.values) != ("0.2.0", "mysql")  # it had no MySQL store
     ],
     indirect=["stores"],
 )
-def test_lease_of_an_earlier_release_keeps_its_note_and_fencing_order(stores: Stores, tmp_path: Path, commit) -> None:
-    first, second, identity = json.loads(run_released(commit, LEAD, stores.url, folder=tmp_path))
+def test_lease_of_an_earlier_release_keeps_its_note_and_fencing_order(stores: Stores, tmp_path: Path, release) -> None:
+    first, second, identity = json.loads(run_released(release, LEAD, stores.url, folder=tmp_path))
     register = stores.client()
     assert register.identity() == identity
     for name, fence, ttl in (("handed over", first, 600.0), ("left behind", second, 10.0)):
@@ -69,13 +69,13 @@ with psycopg.connect(sys.argv[1]) as connection:
 
 
 @pytest.mark.xdist_group("postgresql")
-@pytest.mark.parametrize("commit", RELEASED)
+@pytest.mark.parametrize("release", RELEASED)
 def test_fence_table_of_an_earlier_release_rejects_stale_tokens(
-    server_of: Callable[[str], PostgreSQLServer], tmp_path: Path, commit: str
+    server_of: Callable[[str], PostgreSQLServer], tmp_path: Path, release: str
 ) -> None:
-    port, table = server_of("postgresql").port, f"fences_{commit}"
+    port, table = server_of("postgresql").port, f"fences_{release.replace('.', '_')}"
     where = f"host=127.0.0.1 port={port} user=postgres dbname=postgres"
-    run_released(commit, GUARD, where, table, folder=tmp_path)
+    run_released(release, GUARD, where, table, folder=tmp_path)
     guard = FenceGuard("ledger", table=table)
     with contextlib.closing(psycopg.connect(where)) as connection:
         guard.prepare(connection)

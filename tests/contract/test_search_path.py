@@ -85,7 +85,7 @@ Queue(sys.argv[1]).put("old")
 def test_data_that_a_release_wrote_to_public_is_named_and_reachable(
     pooled: str, postgresql: PostgreSQLServer, database: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    run_released("e33a3a07", WRITE_A_CELL_AND_A_JOB, f"{pooled}&schema=billing", folder=tmp_path)
+    run_released("0.5.0", WRITE_A_CELL_AND_A_JOB, f"{pooled}&schema=billing", folder=tmp_path)
     assert "public.politics_cells" in permanent_error(f"{pooled}&schema=billing")
     assert "public.politics_jobs" in queue_error(f"{pooled}&schema=billing")
     with client(pooled) as register, Queue(pooled) as queue:
@@ -171,7 +171,7 @@ def test_tables_that_a_release_created_under_connect_query_are_shared(
     with PgBouncer(postgresql, connect_query="SET search_path = billing") as pooler:
         url = f"postgresql://postgres@127.0.0.1:{pooler.port}/{database}?timeout={SOON:g}"
         assert "schema=billing" in permanent_error(url)
-        run_released("e33a3a07", WRITE_A_CELL_AND_A_JOB, url, folder=tmp_path)
+        run_released("0.5.0", WRITE_A_CELL_AND_A_JOB, url, folder=tmp_path)
         for same in (url, f"{url}&schema=billing"):
             with client(same) as register, Queue(same) as queue:
                 assert register.read("old") is not None

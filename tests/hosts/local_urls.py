@@ -86,7 +86,7 @@ def main(transport: str) -> None:
     network.start()
     with tempfile.TemporaryDirectory() as folder:
         store = f"sqlite:///{folder}/leases.db" if transport == "store" else ""
-        releases = {"new": ROOT, "old": unpack("c49557c2", Path(folder, "old"))}
+        releases = {"new": ROOT, "old": unpack("0.3.0", Path(folder, "old"))}
         environment = os.environ | {"PYTHONPATH": str(ROOT), "XDG_STATE_HOME": folder}
 
         def start(host: Host, release: str, code: str) -> subprocess.Popen[str]:

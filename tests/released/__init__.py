@@ -16,28 +16,38 @@ from pathlib import Path
 
 from tests.support.processes import ROOT
 
-RELEASED = (
-    "0b556fe",
-    "f83f0f4",
-    "5d01fb4",
-    "c49557c2",
-    "f9e8458b",
-    "e33a3a07",
-    "f3e89fc0",
-    "246489a7",
-    "c2243671",
-    "74a5717f",
-    "e07a392d",
-    "24183e39",
-    "05d0c5b3",
-    "d0659020",
-    "3cd30a2d",
-)
-"""The released commits, oldest first."""
+COMMITS = {
+    "0.1.0": "0b556fe3",
+    "0.2.0": "f83f0f47",
+    "0.3.0.dev0": "5d01fb4e",
+    "0.3.0": "c49557c2",
+    "0.4.0": "f9e8458b",
+    "0.5.0": "e33a3a07",
+    "0.6.0": "f3e89fc0",
+    "0.7.0": "246489a7",
+    "0.8.0": "c2243671",
+    "0.9.0": "74a5717f",
+    "1.0.0": "e07a392d",
+    "1.1.0": "24183e39",
+    "1.2.0": "05d0c5b3",
+    "1.3.0": "d0659020",
+    "1.4.0": "3cd30a2d",
+}
+"""The commit of each release, oldest first. Everywhere else, tests name a release by its version."""
+RELEASED = tuple(COMMITS)
+
+UNRELEASED_COMMITS = {"early-queue-1": "dfcd785", "early-queue-2": "d3fde7e"}
+"""Development versions before 0.2.0, whose job tables still migrate."""
 
 
-def unpack(commit: str, folder: Path, *paths: str) -> Path:
-    """Extract `paths` (default: the three packages) of a commit into `folder`, and return it for use in PYTHONPATH."""
+def releases_from(first: str) -> tuple[str, ...]:
+    """Return the version `first` and all later ones."""
+    return RELEASED[RELEASED.index(first) :]
+
+
+def unpack(release: str, folder: Path, *paths: str) -> Path:
+    """Extract `paths` (default: the three packages) of a release into `folder`, and return it for use in PYTHONPATH."""
+    commit = (COMMITS | UNRELEASED_COMMITS)[release]
     command = ("git", "archive", commit, *(paths or ("politics", "election", "discovery")))
     archive = subprocess.run(command, cwd=ROOT, capture_output=True)
     assert archive.returncode == 0, f"{archive.stderr.decode()}These tests need the history: git fetch --unshallow"
@@ -47,9 +57,9 @@ def unpack(commit: str, folder: Path, *paths: str) -> Path:
 
 
 @functools.cache
-def packages_of(commit: str) -> Path:
-    """Return a directory with a commit's packages. Tests share it, so that they compile it only once."""
-    folder = Path(tempfile.mkdtemp(prefix=f"politics-{commit}-"))
+def packages_of(release: str) -> Path:
+    """Return a directory with a release's packages. Tests share it, so that they compile it only once."""
+    folder = Path(tempfile.mkdtemp(prefix=f"politics-{release}-"))
     owner = os.getpid()
 
     @atexit.register
@@ -57,11 +67,11 @@ def packages_of(commit: str) -> Path:
         if os.getpid() == owner:  # not in a forked child
             shutil.rmtree(folder, ignore_errors=True)
 
-    return unpack(commit, folder)
+    return unpack(release, folder)
 
 
-def run_released(commit: str, program: str, *words: str, folder: Path) -> bytes:
-    """Run source code in `folder` against the packages of a released commit, and return its stdout."""
-    env = os.environ | {"PYTHONPATH": str(packages_of(commit))}
+def run_released(release: str, program: str, *words: str, folder: Path) -> bytes:
+    """Run source code in `folder` against the packages of a release, and return its stdout."""
+    env = os.environ | {"PYTHONPATH": str(packages_of(release))}
     command = [sys.executable, "-c", program, *words]
     return subprocess.run(command, cwd=folder, env=env, check=True, stdout=subprocess.PIPE).stdout

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.conftest import make_stage, old_memcached, old_store
-from tests.released import RELEASED, unpack
+from tests.released import RELEASED, releases_from, unpack
 from tests.support.beats import broker, make_beats
 from tests.support.processes import ROOT
 from tests.support.samples import CREATED_AT, DATA
@@ -22,7 +22,7 @@ FORMER_NAMES = {
     "locker": "locker",
     "shard_worker": "sharder",
 }
-"""Programs in `tests/support/programs`, and their names in `tests/integration` of 5d01fb4."""
+"""Programs in `tests/support/programs`, and their names in `tests/integration` of 0.3.0.dev0."""
 
 
 @pytest.fixture(scope="session")
@@ -32,8 +32,8 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[str, .
     Each version uses its own copy of `tests`. Only `member` is shared.
     """
     content = ("politics", "election", "discovery", "tests")
-    folders = {commit: unpack(commit, tmp_path_factory.mktemp(commit), *content) for commit in RELEASED}
-    tests = folders["5d01fb4"] / "tests"
+    folders = {release: unpack(release, tmp_path_factory.mktemp(release), *content) for release in RELEASED}
+    tests = folders["0.3.0.dev0"] / "tests"
     (tests / "support/programs").mkdir(parents=True)
     for name, former in FORMER_NAMES.items():  # so that one command line works for both versions
         shutil.copy(tests / f"integration/{former}.py", tests / f"support/programs/{name}.py")
@@ -44,7 +44,7 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[str, .
     return {version: ("env", f"--chdir={folder}", programs) for version, folder in (folders | {"today": ROOT}).items()}
 
 
-@pytest.fixture(params=RELEASED[1:])
+@pytest.fixture(params=releases_from("0.2.0"))
 def samples(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A copy of a release's samples. By default, runs for each release except the first.
 

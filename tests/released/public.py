@@ -4,7 +4,7 @@ A name is public if the README, a user guide or an example imports or mentions i
 module that exports it.
 
 `public.json` is the last release's snapshot, including the runtime behaviour that `running.py` observes. Strings that
-appear in it must not be reworded. After a release, add its commit to `RELEASED` and run
+appear in it must not be reworded. After a release, add it to `COMMITS` and run
 `python -m tests.released.public`.
 """
 

@@ -1,4 +1,4 @@
-"""Samples of the formats that are new in f9e8458b open intact. `data/f9e8458b/write.py` shows what they contain."""
+"""Samples of the formats that are new in 0.4.0 open intact. `data/0.4.0/write.py` shows what they contain."""
 
 import contextlib
 import hashlib
@@ -14,11 +14,11 @@ from discovery.board.cells import ROSTER, read_roster, read_sheet, sheet_key
 from election import Candidate, LeasePolicy, open_register
 from politics import Scheduler, TokenWorker, run_history
 from politics.peers import peer
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.samples import TTL, record_of
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.parametrize("samples", RELEASED[4:], indirect=True)
+pytestmark = pytest.mark.parametrize("samples", releases_from("0.4.0"), indirect=True)
 
 
 def test_canceled_iteration_is_not_rerun(store):

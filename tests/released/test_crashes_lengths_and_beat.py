@@ -1,4 +1,4 @@
-"""Samples of the formats that are new in 24183e39 open intact. `data/24183e39/write.py` shows what they contain."""
+"""Samples of the formats that are new in 1.1.0 open intact. `data/1.1.0/write.py` shows what they contain."""
 
 import pytest
 
@@ -8,10 +8,10 @@ from election.testing import FaultyStore
 from politics import Group, ShardWorker, feed, items
 from politics.integrations.beat_record import Position
 from politics.sharing.feeds.state import FeedState
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.samples import TTL, load_sample
 
-pytestmark = pytest.mark.parametrize("release", RELEASED[11:])
+pytestmark = pytest.mark.parametrize("release", releases_from("1.1.0"))
 
 
 class Indexer(ShardWorker):

@@ -32,7 +32,7 @@ from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorke
 from politics.integrations.apscheduler import run_on_leader
 from politics.integrations.celery import LeaderScheduler
 from politics.jobs import Jobs, JobWorker, NoResult, Queue
-from tests.released import RELEASED
+from tests.released import RELEASED, releases_from
 from tests.support.commands import politics
 from tests.support.samples import TTL, record_of
 from tests.support.waiting import DEADLINE, until
@@ -96,7 +96,7 @@ def test_once_per_skips_the_command_until_90_percent_of_the_period(store: str, m
 
 @pytest.mark.parametrize(
     ("samples", "name"),
-    [(RELEASED[0], "backup"), *itertools.product(RELEASED[1:], ("lock", "once", "price list"))],
+    [(RELEASED[0], "backup"), *itertools.product(releases_from("0.2.0"), ("lock", "once", "price list"))],
     indirect=["samples"],
 )
 def test_released_or_abandoned_lock_is_acquired_with_a_larger_fence(store: str, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Samples of the formats that are new in e33a3a07 open intact. `data/e33a3a07/write.py` shows what they contain."""
+"""Samples of the formats that are new in 0.5.0 open intact. `data/0.5.0/write.py` shows what they contain."""
 
 import json
 
@@ -10,10 +10,10 @@ from election.witness import confirm_no_loss
 from politics import Group, TokenWorker
 from politics.worker.cron.job_list import read_job_list
 from politics.worker.slots import Cause, Failures, read_failures
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.samples import DATA
 
-pytestmark = pytest.mark.parametrize("release", RELEASED[5:])
+pytestmark = pytest.mark.parametrize("release", releases_from("0.5.0"))
 
 
 def fill(store, cells):

@@ -18,8 +18,8 @@ with feed("numbers", lambda: list(range(1000)), store=sys.argv[1], lease_ttl=flo
 """
 
 
-@pytest.mark.parametrize("commit", ["e07a392d", "05d0c5b3"], ids=["1.0.0", "1.2.0"])
-def test_earlier_release_resumes_after_the_finished_items(tmp_path, commit):
+@pytest.mark.parametrize("release", ["1.0.0", "1.2.0"])
+def test_earlier_release_resumes_after_the_finished_items(tmp_path, release):
     store = f"sqlite:///{tmp_path}/leases.db"
     with feed("numbers", lambda: list(range(1000)), store=store, lease_ttl=TTL) as batch:
         work = items(batch)
@@ -31,5 +31,5 @@ def test_earlier_release_resumes_after_the_finished_items(tmp_path, commit):
     note = json.dumps(record_of(store, "numbers").note)
     assert '"of": 1000' in note
     assert '"left": 1' in note
-    left = run_released(commit, FINISH_THE_FEED, store, str(TTL), folder=tmp_path)
+    left = run_released(release, FINISH_THE_FEED, store, str(TTL), folder=tmp_path)
     assert json.loads(left) == list(range(4, 1000))

@@ -1,6 +1,6 @@
 """Every incompatibility with the first release is listed, with a reason.
 
-`first.json` is the snapshot of the names and commands of `0b556fe`, in the format of `public.py`.
+`first.json` is the snapshot of the names and commands of `0.1.0`, in the format of `public.py`.
 """
 
 import json
@@ -20,8 +20,8 @@ KNOWN = {
     r"discovery:Client\.lend\(": "its first argument, which only the library passes, was renamed",
     r"discovery:Registry\.(borrow|find|lookup)\(": "a number as the second argument keeps its old meaning",
     r"discovery(\.registration)?:Registration\(": "`retry` was the fixed delay, and is now the maximum",
-    r"election:Event\(.*'reason' is bound to 'tick'": "f83f0f4 inserted fields before the last one",
-    r"election:Record\(.*'note' is bound to 'forgotten'": "f83f0f4 inserted fields before the last one",
+    r"election:Event\(.*'reason' is bound to 'tick'": "0.2.0 inserted fields before the last one",
+    r"election:Record\(.*'note' is bound to 'forgotten'": "0.2.0 inserted fields before the last one",
     r"election:Register is what programs write": "stores that lack the newer methods get defaults",
 }
 """Patterns for the output of `losses`, each with the reason why the change is harmless or cannot be undone."""

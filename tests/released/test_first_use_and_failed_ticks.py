@@ -1,4 +1,4 @@
-"""Samples of the formats that are new in 246489a7 open intact. `data/246489a7/write.py` shows what they contain."""
+"""Samples of the formats that are new in 0.7.0 open intact. `data/0.7.0/write.py` shows what they contain."""
 
 import contextlib
 import json
@@ -8,11 +8,11 @@ import pytest
 
 from election import open_register
 from politics import Group, TokenWorker
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.samples import DATA
 from tests.support.waiting import SOON, until
 
-pytestmark = pytest.mark.parametrize("release", RELEASED[7:])
+pytestmark = pytest.mark.parametrize("release", releases_from("0.7.0"))
 
 
 def test_memcached_is_trusted_from_its_recorded_first_use(release, own_memcached):

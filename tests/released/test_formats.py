@@ -1,4 +1,4 @@
-"""Samples of the formats that are new in 5d01fb4 open intact. `data/5d01fb4/write.py` shows what they contain."""
+"""Samples of the formats that are new in 0.3.0.dev0 open intact. `data/0.3.0.dev0/write.py` shows what they contain."""
 
 import contextlib
 import json
@@ -14,14 +14,14 @@ from election import look, open_register
 from politics import feed, items, rows
 from politics.jobs import Jobs, NoResult, Queue
 from politics.peers import peer
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.commands import politics
 from tests.support.observed_worker import Idle
 from tests.support.samples import TTL, check_leases
 from tests.support.servers.mysql import MySQLServer
 from tests.support.waiting import DEADLINE, SOON, until
 
-pytestmark = pytest.mark.parametrize("samples", RELEASED[2:], indirect=True)
+pytestmark = pytest.mark.parametrize("samples", releases_from("0.3.0.dev0"), indirect=True)
 
 
 def check_jobs(url):

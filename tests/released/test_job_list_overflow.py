@@ -1,4 +1,4 @@
-"""The overflow mark of a job list keeps its format, and 05d0c5b3, which does not know it, works beside it."""
+"""The overflow mark of a job list keeps its format, and 1.2.0, which does not know it, works beside it."""
 
 import contextlib
 import json
@@ -34,7 +34,7 @@ def test_older_release_ignores_and_keeps_the_mark(old_store, tmp_path):
         JobListWriter(register, "shop", too_many.union(JOBS), SystemClock()).check_if_due()
 
         words = ["status", "--json", "--store", old_store]
-        rows = json.loads(run_released("05d0c5b3", LIST_ONE_JOB_AND_SHOW_STATUS, *words, folder=tmp_path))
+        rows = json.loads(run_released("1.2.0", LIST_ONE_JOB_AND_SHOW_STATUS, *words, folder=tmp_path))
         groups = {row["group"] for row in rows}  # mDNS may add those of other tests
         assert groups >= set(JOBS)
         assert not any(group.endswith("-overflow") for group in groups)

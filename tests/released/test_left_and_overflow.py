@@ -1,4 +1,4 @@
-"""Samples of the formats that are new in d0659020 open intact. `data/d0659020/write.py` shows what they contain."""
+"""Samples of the formats that are new in 1.3.0 open intact. `data/1.3.0/write.py` shows what they contain."""
 
 import pytest
 
@@ -9,10 +9,10 @@ from politics import feed, items
 from politics.sharing.feeds.state import FeedState
 from politics.worker.cron.job_list import read_job_list
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.samples import TTL, load_sample
 
-pytestmark = pytest.mark.parametrize("release", RELEASED[13:])
+pytestmark = pytest.mark.parametrize("release", releases_from("1.3.0"))
 
 
 def test_feed_with_unassigned_items_resumes(release):

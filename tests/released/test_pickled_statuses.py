@@ -15,16 +15,16 @@ from tests.support.waiting import DEADLINE
 SAMPLES = Path(cache.__file__).parent
 
 
-@pytest.mark.parametrize("commit", ["c2243671", "74a5717f"])
-def test_released_pickles_load_intact(commit):
-    shop, _, (peer,), _ = cache.verify(SAMPLES / f"{commit}.pickle")
+@pytest.mark.parametrize("release", ["0.8.0", "0.9.0"])
+def test_released_pickles_load_intact(release):
+    shop, _, (peer,), _ = cache.verify(SAMPLES / f"{release}.pickle")
     (lease,) = shop.leases
     assert (lease.paused, lease.future_tick_ms, lease.retired) == (True, None, False)
     assert "rival" not in peer.properties()
 
 
 def test_release_0_9_0_loads_todays_pickles(tmp_path):
-    for packages, action in ((ROOT, "write"), (packages_of("74a5717f"), "verify")):
+    for packages, action in ((ROOT, "write"), (packages_of("0.9.0"), "verify")):
         env = os.environ | {"PYTHONPATH": str(packages)}
         command = [sys.executable, cache.__file__, action, "cache.pickle"]
         subprocess.run(command, cwd=tmp_path, env=env, check=True, timeout=DEADLINE)

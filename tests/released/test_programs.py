@@ -25,32 +25,32 @@ from tests.support.processes import ROOT
 PAGES = "unit/test_documentation"
 SNIPPET_TESTS = "python_on_a_page or the_readme_works or python_snippets_run"
 RUN = {
-    "0b556fe": [PAGES, *(f"integration/test_{about}examples" for about in ("", "book_", "rinda_", "ring_"))],
-    "f83f0f4": [PAGES, *(f"integration/test_{about}examples" for about in ("", "recipe_", "book_"))],
-    "5d01fb4": [PAGES, *(f"integration/test_{about}examples" for about in ("queue_", "ring_", "tuple_"))],
-    "c49557c2": [
+    "0.1.0": [PAGES, *(f"integration/test_{about}examples" for about in ("", "book_", "rinda_", "ring_"))],
+    "0.2.0": [PAGES, *(f"integration/test_{about}examples" for about in ("", "recipe_", "book_"))],
+    "0.3.0.dev0": [PAGES, *(f"integration/test_{about}examples" for about in ("queue_", "ring_", "tuple_"))],
+    "0.3.0": [
         "unit/project/test_documentation",
         *(f"integration/examples/test_{about}" for about in ("readme", "recipe_examples")),
     ],
-    "f9e8458b": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "e33a3a07": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "f3e89fc0": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "246489a7": [
+    "0.4.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "0.5.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "0.6.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "0.7.0": [
         "unit/project/test_documentation",
         "integration/examples/test_readme",
         "integration/examples/test_examples",
     ],
-    "c2243671": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "74a5717f": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "e07a392d": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "24183e39": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "05d0c5b3": [
+    "0.8.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "0.9.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "1.0.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "1.1.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "1.2.0": [
         "unit/project/test_documentation",
         "integration/examples/test_readme",
         "integration/examples/test_remote_examples",
     ],
-    "d0659020": ["unit/project/test_documentation", "integration/examples/test_readme"],
-    "3cd30a2d": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "1.3.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "1.4.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -66,7 +66,7 @@ NAMED_HOLDER = {
 NEW_COMMANDS = {"in cli.COMMANDS}": 'in cli.COMMANDS if f"politics {name}" in (ROOT / "docs/cli.md").read_text()}'}
 
 TEST_PATCHES = {
-    "0b556fe": {
+    "0.1.0": {
         # The network protocol and its address format have changed.
         r"<Proxy PYRO:[\w-]{20,}@127\.0\.0\.1:\d+>": r"<Proxy remote://127\.0\.0\.1:\d+/[\w-]{20,}>",
         "PYRO:HW:notes@127.0.0.1:": "/HW:notes",
@@ -94,7 +94,7 @@ TEST_PATCHES = {
             r're.sub("|".join(ready), "", "\n".join(example("distribunaut/user_servers"))).splitlines() if line]'
         ),
     },
-    "f83f0f4": {
+    "0.2.0": {
         **LONGER_ERRORS,
         **NAMED_HOLDER,
         "__main__.User is not known here, so there is no 'greeting': decorate it": (
@@ -102,25 +102,25 @@ TEST_PATCHES = {
         ),
         **NEW_COMMANDS,
     },
-    "5d01fb4": {
+    "0.3.0.dev0": {
         **NEW_COMMANDS,
         "job 4 is a dead letter": "Job 4 is a dead letter",
         "closed: no ring at": "closed: Found no ring at",
         # The test itself, not a documented program, imports a private name.
         "from election.record import _TYPES": "from election.record import _FIELD_TYPES as _TYPES",
     },
-    "c49557c2": NEW_COMMANDS,
-    "f9e8458b": {},
-    "e33a3a07": {},
-    "f3e89fc0": {},
-    "246489a7": {},
-    "c2243671": {},
-    "74a5717f": {},
-    "e07a392d": {},
-    "24183e39": {},
-    "05d0c5b3": {},
-    "d0659020": {},
-    "3cd30a2d": {},
+    "0.3.0": NEW_COMMANDS,
+    "0.4.0": {},
+    "0.5.0": {},
+    "0.6.0": {},
+    "0.7.0": {},
+    "0.8.0": {},
+    "0.9.0": {},
+    "1.0.0": {},
+    "1.1.0": {},
+    "1.2.0": {},
+    "1.3.0": {},
+    "1.4.0": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
@@ -128,17 +128,17 @@ STARTUP_TIMEOUTS = {
     "timeout=5)": "timeout=30)",
     'find("Logger", finger=finger)': 'find("Logger", finger=finger, timeout=30)',
 }
-"""The examples of 0b556fe give a child process 5 s to start and register a service, which a busy host can exceed."""
+"""The examples of 0.1.0 give a child process 5 s to start and register a service, which a busy host can exceed."""
 
 
-def unpack_programs(commit: str, folder: Path) -> None:
+def unpack_programs(release: str, folder: Path) -> None:
     """Extract and patch a release's examples, docs and tests. Private addresses are replaced by loopback."""
-    unpack(commit, folder, "tests", "examples", "docs", "README.md", "CHANGELOG.md", "pyproject.toml")
+    unpack(release, folder, "tests", "examples", "docs", "README.md", "CHANGELOG.md", "pyproject.toml")
     for path in (*folder.rglob("*.py"), *folder.rglob("*.md")):
         text = re.sub(r"\b10\.0\.0\.[1-9]\d*\b", "127.0.0.1", path.read_text())
-        for then, today in TEST_PATCHES[commit].items() if path.is_relative_to(folder / "tests") else ():
+        for then, today in TEST_PATCHES[release].items() if path.is_relative_to(folder / "tests") else ():
             text = text.replace(then, today)
-        if commit == "0b556fe" and path.is_relative_to(folder / "examples"):
+        if release == "0.1.0" and path.is_relative_to(folder / "examples"):
             for short, generous in STARTUP_TIMEOUTS.items():
                 text = text.replace(short, generous)
         path.write_text(text)
@@ -147,17 +147,17 @@ def unpack_programs(commit: str, folder: Path) -> None:
 IN_CI = (RELEASED[0], *RELEASED[-2:])
 """The programs of the other releases run nightly, or each release would make CI slower."""
 PROGRAMS = [
-    pytest.param(commit, tests, marks=() if commit in IN_CI else pytest.mark.nightly)
-    for commit in RUN
-    for tests in RUN[commit]
+    pytest.param(release, tests, marks=() if release in IN_CI else pytest.mark.nightly)
+    for release in RUN
+    for tests in RUN[release]
 ]
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("commit", "tests"), PROGRAMS)
-def test_released_programs_run(commit: str, tests: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("release", "tests"), PROGRAMS)
+def test_released_programs_run(release: str, tests: str, tmp_path: Path) -> None:
     """Deprecation warnings are allowed."""
-    unpack_programs(commit, tmp_path)
+    unpack_programs(release, tmp_path)
     wanted = SNIPPET_TESTS if tests.endswith("test_documentation") else f"not {' and not '.join(EXCLUDED_TESTS)}"
     command = (sys.executable, "-m", "pytest", "-W", "ignore::DeprecationWarning", f"tests/{tests}.py", "-k", wanted)
     if tests.endswith("test_readme"):  # every README has the same names, so its copies would meet over mDNS
@@ -179,11 +179,11 @@ def code_of(script: Path) -> str:
 def test_every_released_example_is_run(tmp_path: Path) -> None:
     """Each released script that uses our packages is run, or has the same code as one that is run."""
     covered, scripts = {code_of(path) for path in ROOT.glob("examples/**/*.py")}, []
-    for commit in RELEASED:
-        (tmp_path / commit).mkdir()
-        unpack(commit, tmp_path / commit, "tests", "examples")
-        texts = [(tmp_path / commit / "tests" / f"{tests}.py").read_text() for tests in RUN[commit]]
-        for example in (tmp_path / commit).glob("examples/**/*.py"):
+    for release in RELEASED:
+        (tmp_path / release).mkdir()
+        unpack(release, tmp_path / release, "tests", "examples")
+        texts = [(tmp_path / release / "tests" / f"{tests}.py").read_text() for tests in RUN[release]]
+        for example in (tmp_path / release).glob("examples/**/*.py"):
             source = example.read_text()
             if any(runs(example, text) for text in texts):
                 covered.add(code_of(example))

@@ -18,7 +18,7 @@ TTL = 3.0
 def test_new_workers_never_overlap_each_other(make_stage, first_to_arrive):
     """The leader keeps the old address, as with a stale DNS cache. The standbys follow the name."""
     programs = f"PYTHONPATH={ROOT / 'tests' / 'released'}"
-    released = ("env", f"--chdir={packages_of('f3e89fc0')}", programs)
+    released = ("env", f"--chdir={packages_of('0.6.0')}", programs)
     today = ("env", programs)
     with Memcached() as replacement, Memcached() as old, Proxy(old.port) as name:
         url = f"memcached://127.0.0.1:{name.port}?timeout=1"

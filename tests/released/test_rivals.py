@@ -1,4 +1,4 @@
-"""Samples of the format that is new in 74a5717f open intact. `data/74a5717f/write.py` shows what they contain."""
+"""Samples of the format that is new in 0.9.0 open intact. `data/0.9.0/write.py` shows what they contain."""
 
 import json
 
@@ -6,11 +6,11 @@ import pytest
 
 from politics.peers import peer
 from politics.peers.rivals import rivals_among
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.samples import DATA
 
 
-@pytest.mark.parametrize("release", RELEASED[9:])
+@pytest.mark.parametrize("release", releases_from("0.9.0"))
 def test_announced_rival_is_recognized(release):
     announcements = json.loads((DATA / release / "rivals.json").read_text())
     members = [peer.parse(properties) for properties in announcements]

@@ -1,4 +1,4 @@
-"""Samples of the formats that are new in c49557c2 open intact. `data/c49557c2/write.py` shows what they contain.
+"""Samples of the formats that are new in 0.3.0 open intact. `data/0.3.0/write.py` shows what they contain.
 
 tests/kubernetes/test_released.py opens its Leases on a real API server.
 """
@@ -12,11 +12,11 @@ from discovery import Registry
 from discovery.errors import ServiceOnLoan
 from election.stores.memory import MemoryRegister
 from politics import Retry, TokenWorker
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.samples import TTL, check_history, check_leases
 from tests.support.waiting import DEADLINE
 
-pytestmark = pytest.mark.parametrize("samples", RELEASED[3:], indirect=True)
+pytestmark = pytest.mark.parametrize("samples", releases_from("0.3.0"), indirect=True)
 
 
 def test_run_history(store):

@@ -1,4 +1,4 @@
-"""Samples of the formats that are new in f3e89fc0 open intact. `data/f3e89fc0/write.py` shows what they contain."""
+"""Samples of the formats that are new in 0.6.0 open intact. `data/0.6.0/write.py` shows what they contain."""
 
 import json
 from pathlib import Path
@@ -7,12 +7,12 @@ import pytest
 
 from election import look
 from politics import TokenWorker
-from tests.released import RELEASED
+from tests.released import releases_from
 
 TAKEOVER = ("app1:101", "app2:102", 1893456040100)
 
 
-@pytest.fixture(params=RELEASED[6:])
+@pytest.fixture(params=releases_from("0.6.0"))
 def register(request, fake_store):
     """A store that holds the record of a leader that took over from a crashed one."""
     cells = json.loads((Path(__file__).with_name("data") / request.param / "takeover.json").read_text())

@@ -441,14 +441,14 @@ with Registry(interfaces=["127.0.0.1"], secret=sys.argv[1]) as registry:
 
 
 def test_old_client_verifies_new_offers_and_skips_unhealthy_ones(versions: Versions) -> None:
-    """5d01fb4 is the last release without health checks."""
+    """0.3.0.dev0 is the last release without health checks."""
     app, healthy = f"shop{secrets.token_hex(6)}", threading.Event()
     url = f"distributed://{app}/Api"
     first, second = (Registry(app, interfaces=["127.0.0.1"], secret=url) for _ in range(2))
     with first, second:
         first.register("Api", url="http://192.0.2.1", shared=True, metadata={"version": "2"})
         second.register("Api", url="http://192.0.2.2", shared=True, check=healthy.is_set, check_interval=0.1)
-        with running(*versions["5d01fb4"], sys.executable, "-c", OLD_CLIENT, url) as old:
+        with running(*versions["0.3.0.dev0"], sys.executable, "-c", OLD_CLIENT, url) as old:
             assert old.line("first") == "first http://192.0.2.1"
             healthy.set()
             old.line("recovered")

@@ -1,4 +1,4 @@
-"""A sample of the format that is new in 05d0c5b3 opens intact. `data/05d0c5b3/write.py` shows what it contains."""
+"""A sample of the format that is new in 1.2.0 opens intact. `data/1.2.0/write.py` shows what it contains."""
 
 import pytest
 
@@ -8,11 +8,11 @@ from election.testing import FaultyStore
 from politics import feed, items
 from politics.sharing.feeds.position import END_NOT_READ
 from politics.sharing.feeds.state import FeedState
-from tests.released import RELEASED
+from tests.released import releases_from
 from tests.support.samples import TTL, load_sample
 
 
-@pytest.mark.parametrize("release", RELEASED[12:])
+@pytest.mark.parametrize("release", releases_from("1.2.0"))
 def test_feed_whose_end_was_not_read_resumes(release):
     register = load_sample(FaultyStore(SystemClock()), release, "unread_end")
     assert FeedState.of(look(register, "numbers")).newest.length == END_NOT_READ

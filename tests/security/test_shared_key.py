@@ -215,7 +215,7 @@ def test_rolling_upgrade_with_a_key_works_in_both_directions(key, app, tmp_path,
     monkeypatch.setenv("POLITICS_SHARED_KEY", key)
     with Registry(app) as new, Client(shared_key=SharedKey(OTHER_KEY, fallbacks=[KEY])) as rotated:
         command = [sys.executable, "-c", CALL_EACH_OTHER, app, str(new.register("New", ["new"]))]
-        folder, pipe = unpack("c49557c2", tmp_path), subprocess.PIPE
+        folder, pipe = unpack("0.3.0", tmp_path), subprocess.PIPE
         with subprocess.Popen(command, cwd=folder, stdin=pipe, stdout=pipe, text=True) as old:
             assert old.stdout.readline() == "new\n"
             proxy = new.lookup(f"distributed://{app}/Old", timeout=DEADLINE)
@@ -231,7 +231,7 @@ def test_last_release_is_served_only_in_optional_mode(mode, calls, app, tmp_path
     counter = Counter()
     with Registry(app) as owner:
         command = [sys.executable, "-c", program, str(owner.register("Counter", counter))]
-        done = subprocess.run(command, cwd=unpack("5d01fb4", tmp_path), capture_output=True, text=True)
+        done = subprocess.run(command, cwd=unpack("0.3.0.dev0", tmp_path), capture_output=True, text=True)
     assert counter.calls == calls
     assert ("POLITICS_SHARED_KEY" in done.stderr) == (mode == "required")
 

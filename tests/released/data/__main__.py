@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.released import RELEASED, unpack
 
 DATA = Path(__file__).parent
-INHERITED = {commit: RELEASED[1:position] for position, commit in enumerate(RELEASED)}
+INHERITED = {release: RELEASED[1:position] for position, release in enumerate(RELEASED)}
 """Earlier releases whose `write.py` runs first, because a release still writes their formats."""
 MOVED_HELPERS = {
     "tests.memcached": "tests.support.servers.memcached",
@@ -24,17 +24,17 @@ MOVED_HELPERS = {
 """Test modules that an inherited `write.py` imports, and where later releases have them."""
 
 if __name__ == "__main__":
-    for commit in sys.argv[1:] or RELEASED:
+    for release in sys.argv[1:] or RELEASED:
         with tempfile.TemporaryDirectory() as place:
-            packages = unpack(commit, Path(place, "packages"), "politics", "election", "discovery", "tests")
+            packages = unpack(release, Path(place, "packages"), "politics", "election", "discovery", "tests")
             folder = Path(place, "data")
             folder.mkdir()
             env = os.environ | {"PYTHONPATH": str(packages), "POLITICS_INTERFACES": "127.0.0.1"}
-            for release in (*INHERITED[commit], commit):
-                script = (DATA / release / "write.py").read_text()
-                for old, new in MOVED_HELPERS.items() if release != commit else ():
+            for author in (*INHERITED[release], release):
+                script = (DATA / author / "write.py").read_text()
+                for old, new in MOVED_HELPERS.items() if author != release else ():
                     script = script.replace(old, new)
                 (folder / "write.py").write_text(script)
                 subprocess.run([sys.executable, "write.py"], cwd=folder, env=env, check=True)
             shutil.rmtree(folder / "__pycache__", ignore_errors=True)
-            shutil.copytree(folder, DATA / commit, dirs_exist_ok=True)
+            shutil.copytree(folder, DATA / release, dirs_exist_ok=True)

@@ -2,7 +2,7 @@
 
 To add a sample, run this with the release's packages in PYTHONPATH:
 
-    python cache.py write COMMIT.pickle
+    python cache.py write VERSION.pickle
 """
 
 import copy

@@ -17,7 +17,7 @@ from politics.jobs import Queue
 from politics.jobs.admin import JobAdmin
 from politics.jobs.tables import metadata
 from tests.integration.politics.jobs.conftest import ON_POSTGRESQL
-from tests.released import RELEASED, run_released
+from tests.released import releases_from, run_released
 from tests.support.queues import drained
 from tests.support.servers.postgresql import PostgreSQLServer
 
@@ -44,9 +44,9 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return server.url_of(name)
 
 
-@pytest.mark.parametrize("commit", ["dfcd785", "d3fde7e", *RELEASED[1:]])
-def test_concurrent_clients_upgrade_old_tables_and_keep_their_jobs(url: str, tmp_path: Path, commit: str) -> None:
-    run_released(commit, PUT, url, folder=tmp_path)
+@pytest.mark.parametrize("release", ["early-queue-1", "early-queue-2", *releases_from("0.2.0")])
+def test_concurrent_clients_upgrade_old_tables_and_keep_their_jobs(url: str, tmp_path: Path, release: str) -> None:
+    run_released(release, PUT, url, folder=tmp_path)
     gate = threading.Barrier(5)
 
     def put(number: int) -> int:
@@ -75,7 +75,7 @@ print(Queue(sys.argv[1]).claim(0))
 def test_old_worker_dead_letters_typed_data_for_a_later_retry(url: str, tmp_path: Path) -> None:
     with Queue(url) as queue:
         job = queue.put(day := date(2030, 1, 2))
-        assert b"None" in run_released("f83f0f4", CLAIM, url, folder=tmp_path)
+        assert b"None" in run_released("0.2.0", CLAIM, url, folder=tmp_path)
         assert queue.status(job).state == "dead"
         assert JobAdmin(queue._database).retry(job)
         assert drained(queue) == [day]

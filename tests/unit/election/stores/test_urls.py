@@ -174,7 +174,7 @@ def test_sharding_matches_earlier_releases() -> None:
     """Host names keep their case and spelling, because they are hashed."""
     register: Any = open_register("memcached://DB1,db2:11212,[::1]:11213, 192.0.2.5")  # never contacted
     assert [server.address for server in register.servers] == ["DB1:11211", "db2:11212", "::1:11213", "192.0.2.5:11211"]
-    # As computed by release f83f0f4.
+    # As computed by release 0.2.0.
     found = [register.servers.index(register.shard(name)) for name in "abcdefghijkl"]
     assert found == [0, 3, 2, 3, 2, 1, 3, 1, 3, 0, 3, 0]
 
