@@ -32,6 +32,7 @@ COMMITS = {
     "1.2.0": "05d0c5b3",
     "1.3.0": "d0659020",
     "1.4.0": "3cd30a2d",
+    "1.5.0": "8b9c8693",
 }
 """The commit of each release, oldest first. Everywhere else, tests name a release by its version."""
 RELEASED = tuple(COMMITS)

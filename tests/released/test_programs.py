@@ -51,6 +51,7 @@ RUN = {
     ],
     "1.3.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "1.4.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "1.5.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -121,6 +122,7 @@ TEST_PATCHES = {
     "1.2.0": {},
     "1.3.0": {},
     "1.4.0": {},
+    "1.5.0": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
