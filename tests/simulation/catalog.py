@@ -14,6 +14,7 @@ from tests.simulation import (
     crash_marks,
     crashes,
     crowds,
+    evictions,
     failing_hosts,
     failing_jobs,
     first_ticks,
@@ -53,7 +54,7 @@ from tests.simulation.ticks import LOSSLESS_TICK_FAULTS, TICK_FAULTS, ClockJumpW
 from tests.simulation.world import CORRUPTION_FAULTS, STANDARD_FAULTS, World
 
 CAUGHT = breakages.CAUGHT + backups.CAUGHT + broken_ticks.CAUGHT + broken_sharing.CAUGHT + shared.CAUGHT
-CAUGHT += recoveries.CAUGHT + broken_crowds.CAUGHT
+CAUGHT += recoveries.CAUGHT + broken_crowds.CAUGHT + evictions.CAUGHT
 CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT + cancels.CAUGHT
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
@@ -91,6 +92,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *witness.SIMULATIONS,
     *replacements.SIMULATIONS,
     *flushes.SIMULATIONS,
+    *evictions.SIMULATIONS,
     *isolated_runs.SIMULATIONS,
     *first_ticks.SIMULATIONS,
     *failing_jobs.SIMULATIONS,

@@ -11,6 +11,7 @@ from election.stores.redis.server_state import (
     generation_alias,
     parse_state,
 )
+from politics.ops.doctor.evictions import check_evictions
 from politics.ops.doctor.findings import Level
 from politics.ops.doctor.replicas import check_replicas
 
@@ -108,3 +109,43 @@ def test_request_is_confirmed_by_a_majority_that_no_replica_has_joined() -> None
         check_confirmed(state, 3, acks=1, stats=info())
     with pytest.raises(ConnectionError, match="attached"):
         check_confirmed(state, 3, acks=3, stats=info(sync_full=3))
+
+
+def declared_fingerprint(policy: str | None, **changes: object) -> str:
+    return parse_state(info(maxmemory_policy=policy, **changes), 0, volatile_evictions=True).fingerprint
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction", None])
+def test_declared_evictions_change_nothing_without_a_volatile_policy(policy: str | None) -> None:
+    assert declared_fingerprint(policy, evicted_keys=7) == parse_state(info(evicted_keys=7), 0).fingerprint
+
+
+def test_volatile_policy_counts_its_changes_instead_of_evictions() -> None:
+    first = declared_fingerprint("volatile-lru")
+    assert declared_fingerprint("volatile-lru", evicted_keys=7) == first
+    assert declared_fingerprint("volatile-lru", **{"cmdstat_config|get": "calls=1"}) == first
+    assert declared_fingerprint("volatile-lru", **{"cmdstat_config|set": "calls=0,rejected_calls=1"}) == first
+    assert declared_fingerprint("volatile-lru", **{"cmdstat_config|set": "calls=2"}) != first
+    assert declared_fingerprint("volatile-ttl") != first
+    assert declared_fingerprint("volatile-lru", cmdstat_config="calls=1") == "", "Redis 6 may have reset the counters"
+
+
+@pytest.mark.parametrize(
+    ("policy", "evicted", "is_declared", "level", "suggests_option"),
+    [
+        ("volatile-lru", 7, False, Level.ADVICE, True),
+        ("volatile-lru", 7, True, Level.FINE, False),
+        ("volatile-lru", 0, False, Level.FINE, False),
+        ("volatile-lru", None, False, Level.ADVICE, False),
+        ("allkeys-lru", 7, False, Level.ADVICE, True),
+        ("allkeys-lru", 0, True, Level.ADVICE, False),
+        ("noeviction", 7, True, Level.FINE, False),
+        (None, 7, False, Level.ADVICE, False),
+    ],
+)
+def test_doctor_suggests_the_option_where_it_helps(policy, evicted, is_declared, level, suggests_option) -> None:
+    state = parse_state(info(maxmemory_policy=policy, evicted_keys=evicted), 0, volatile_evictions=is_declared)
+    finding = check_evictions(state, volatile_evictions=is_declared)
+    assert finding.level is level
+    assert (policy or "hidden") in finding.text
+    assert ("evictions=volatile" in finding.remedy) == suggests_option
