@@ -15,7 +15,7 @@ from election.stores.connections.combining_register import _combiner_of, combine
 from election.stores.memcached.register import MemcachedRegister
 from election.witness import WITNESS_CELL, confirm_no_loss
 from tests.contract.conftest import each_store, kinds
-from tests.support.queues import full_front
+from tests.support.busy_connection import full_front
 from tests.support.registers import with_prefix, with_timeout
 from tests.support.servers.kubernetes import Kubernetes
 from tests.support.servers.proxy import Proxy

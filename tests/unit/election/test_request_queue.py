@@ -12,7 +12,7 @@ import pytest
 from election import Lock, ReadWriteLock, Semaphore, StoreUnavailable, open_register, request_queue
 from election.locks.shared_lease import writer_lease_name
 from election.request_queue import PLACES_AT_FRONT, RequestQueue, call_with_deadline, make_thread_urgent
-from tests.support.queues import full_front
+from tests.support.busy_connection import full_front
 from tests.support.waiting import DEADLINE, until
 
 PASSED = 0.0
