@@ -29,6 +29,14 @@ class Removable(NamedTuple):
     free_at: float
 
 
+class PendingRemoval(NamedTuple):
+    """A `Removable` without its record, for callers that keep very many."""
+
+    name: str
+    version: Any
+    free_at: float
+
+
 def find_removable(register: Register, names: Sequence[str], clock: Clock | None = None) -> Iterator[Removable]:
     """Yield the records of the named leases.
 
@@ -57,7 +65,7 @@ def free_at(record: Record, received: float, policy: LeasePolicy | None = None) 
     return View().see(record, None, received).free_at(policy or LeasePolicy())
 
 
-def remove(register: Register, found: Sequence[Removable], clock: Clock | None = None) -> int | None:
+def remove(register: Register, found: Sequence[Removable | PendingRemoval], clock: Clock | None = None) -> int | None:
     """Wait until all of these leases are free, then delete the records that have not changed.
 
     Returns:

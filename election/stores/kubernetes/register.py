@@ -145,7 +145,12 @@ class KubernetesRegister(FullRegister):
 
     def names(self, prefix: str = "") -> Iterable[str]:
         """Return the names of the leases that politics has written, sorted."""
-        return lease_names((name.encode() for name in self._list(f"{KIND_LABEL}=lease")), prefix)
+        try:
+            cells = self._list(f"{KIND_LABEL}=lease")
+        except RequestRefused as exc:
+            # A Role without `list` allows the other requests, so its denials never last long enough to be permanent.
+            raise RequestRefused(str(exc), permanent=True) from exc
+        return lease_names((name.encode() for name in cells), prefix)
 
     def missing_permissions(self, names: Sequence[str]) -> str:
         """Ask the API server whether this user may write these Leases. Return "" if it will not say."""

@@ -128,8 +128,11 @@ def group_poller(
     write_errors = WriteErrors(reopen)
     is_memcached = store_kind(register) in ("memcached", "quorum")
 
+    def interval() -> float:
+        return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / _POLLS_PER_LEASE))
+
     def poll() -> float:
-        rows = poller.recent_runs.add_to(poller.poll())
+        rows = poller.recent_runs.add_to(poller.poll(listing_seconds=interval()))
         if is_memcached:
             rows = write_errors.add_to(rows)
         history.update(rows, poller.now)
@@ -137,7 +140,7 @@ def group_poller(
         listing_error = "" if store_errors(rows) else poller.omissions.error
         hints = [hint for hint in (members.error, poller.omissions.hint, listing_error) if hint]
         parts.publish("store", {**history.to_json(poller.now), "where": where, "hints": hints}, time.time())
-        return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / _POLLS_PER_LEASE))
+        return interval()
 
     return poll
 
