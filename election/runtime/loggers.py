@@ -5,6 +5,8 @@ import functools
 import logging
 from collections.abc import Collection, Hashable
 
+from election.runtime.django_pool import returning_pooled_connections
+
 LOGGER_PREFIXES = {"politics", "election", "discovery"}
 """The top-level names of this library's loggers."""
 
@@ -26,10 +28,11 @@ def guarded_logger(name: str) -> logging.Logger:
 
 
 def _handle_or_report(logger: logging.Logger, record: logging.LogRecord) -> None:
-    try:
-        type(logger).handle(logger, record)
-    except Exception:  # noqa: BLE001 - a handler that calls `sys.exit` means it
-        _report_handler_error(record)
+    with returning_pooled_connections():  # a handler may write to Django's database, on a thread that ends soon
+        try:
+            type(logger).handle(logger, record)
+        except Exception:  # noqa: BLE001 - a handler that calls `sys.exit` means it
+            _report_handler_error(record)
 
 
 def _report_handler_error(record: logging.LogRecord) -> None:

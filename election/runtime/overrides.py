@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol
 
+from election.runtime.django_pool import returning_pooled_connections
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -75,7 +77,12 @@ def new_thread(work: Callable[[], object], name: str) -> threading.Thread:
     fake = current_fake_machine()
     if fake:
         return fake.thread(work, name)
-    return threading.Thread(target=work, name=name, daemon=True)
+
+    def run() -> None:
+        with returning_pooled_connections():  # `on_event` or a custom store may use Django's database
+            work()
+
+    return threading.Thread(target=run, name=name, daemon=True)
 
 
 def new_lock() -> AbstractContextManager[Any]:

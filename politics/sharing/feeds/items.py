@@ -14,6 +14,7 @@ from election.clock import SystemClock
 from election.lease import reject_fast_failover
 from election.record import State, check_name
 from election.rules import View
+from election.runtime.django_pool import returning_pooled_connections
 from election.runtime.forks import fork_detector
 from election.stores.descriptions import address_of
 from politics.leading.leader_loop import Options, check_options
@@ -172,11 +173,13 @@ class ItemWorker:
             return LocalFeedConnection(self._feed.coordinator, self._clock, self._policy)
         return RemoteConnection(self._client, info.address, self._clock, self._policy)
 
+    @returning_pooled_connections()  # a local feed's `reduce` may run here
     def _keep_session(self) -> None:
         """Maintain the session, then close the client, of which this thread is the last user."""
         self.consumer.keep_session()
         self._client.close()
 
+    @returning_pooled_connections()  # `on_event` runs here
     def _watch_record(self) -> None:
         """Poll the record until the feed is finished.
 

@@ -201,6 +201,94 @@ print("open:", [each for each in gc.get_objects() if isinstance(each, psycopg.Co
         assert process.line("open:") == "open: []"
 
 
+POOLED = BEGIN.replace('"CONN_MAX_AGE": None', '"OPTIONS": {"pool": {"min_size": 1, "max_size": 50}}')
+LOG_TO_DATABASE = """
+import asyncio, logging, threading
+from politics import Lock
+from tests.support.waiting import until
+gc.disable()
+used = {}
+
+def use_database(*_):
+    ask()
+    used[threading.current_thread()] = connection.connection
+
+class Handler(logging.Handler):
+    emit = use_database
+
+log = logging.getLogger("election")
+log.addHandler(Handler())
+"""
+ROUND = """
+from politics.runtime.rounds import try_together
+try_together(log.warning, "abc")
+"""
+BRIEF_THREADS = {
+    "politics-round": ROUND,
+    "election-lock": """
+log.setLevel("DEBUG")
+async def lock():
+    async with Lock("order", store="memory://"):
+        pass
+asyncio.run(lock())
+""",
+    "election-renewer": """
+from election import Candidate, LeasePolicy, open_register
+def on_event(event):
+    if event.kind == "renewed":
+        use_database()
+while not used:
+    with Candidate(open_register("memory://"), "order", LeasePolicy(ttl=1), on_event=on_event).campaign() as term:
+        until(lambda: used or not term.valid)
+""",
+    "politics-orders-source": """
+from politics import feed, items
+with feed("orders", map(use_database, range(3)), store="memory://", progress=False) as offered:
+    for _ in items(offered):
+        pass
+""",
+    "any thread that logs": """
+thread = threading.Thread(target=log.warning, args=["text"], name="any thread that logs")
+thread.start()
+thread.join()
+""",
+}
+
+
+@pytest.mark.parametrize("thread", BRIEF_THREADS)
+def test_brief_thread_returns_its_connection_to_the_pool(server: PostgreSQLServer, thread: str) -> None:
+    check = """
+def is_pool_full():
+    stats = connection.pool.get_stats()
+    return stats["pool_available"] == stats["pool_size"]
+
+until(is_pool_full, "the return of all connections")
+print("returned by", [thread.name for thread in used])
+"""
+    with python(POOLED + LOG_TO_DATABASE + BRIEF_THREADS[thread] + check, *place(server)) as process:
+        assert thread in process.line("returned by")
+
+
+def test_round_closes_connections_that_are_not_pooled(server: PostgreSQLServer) -> None:
+    check = "print('closed:', [each.closed for each in used.values()])"
+    with python(BEGIN + LOG_TO_DATABASE + ROUND + check, *place(server)) as process:
+        assert process.line("closed:") == "closed: [True, True, True]"
+
+
+def test_logging_leaves_the_application_its_pooled_connection(server: PostgreSQLServer) -> None:
+    program = """
+ask()
+before = connection.connection
+log.warning("outside a transaction")
+with transaction.atomic():
+    log.warning("inside one")
+    ask()
+print("kept:", connection.connection is before, connection.pool.get_stats()["requests_num"])
+"""
+    with python(POOLED + LOG_TO_DATABASE + program, *place(server)) as process:
+        assert process.line("kept:") == "kept: True 1"
+
+
 @pytest.mark.parametrize("database", [":memory:", "sales.db"])
 def test_in_memory_database_and_open_transaction_survive_between_slots(tmp_path: Path, database: str) -> None:
     program = """
