@@ -59,3 +59,58 @@ def test_two_processes_share_the_queue_without_idling(fake_clock, fake_store, sc
     with scheduler(fake_store.link()), scheduler(fake_store.link()):
         fake_clock.advance(DUE_SECONDS + len(JOBS) / 2 - 0.5)
         assert sorted(started) == sorted(JOBS)
+
+
+def skip_warnings(caplog):
+    return [message for message in caplog.messages if message.startswith("shop/urgent: skipping")]
+
+
+@pytest.mark.parametrize(
+    ("schedule", "options"),
+    [("2 1 0 * * *", {"deadline": 4}), ("2 1 0 * * *", {"deadline": 0.2}), ("2,7 1 0 * * *", {"catch_up": "latest"})],
+)
+def test_tick_that_is_skipped_behind_a_burst_names_threads(
+    fake_clock, fake_store, scheduler, caplog, schedule, options
+):
+    jobs = scheduler(fake_store.link())
+    jobs.cron(schedule, name="urgent", **options)(lambda: None)
+    with jobs:
+        fake_clock.advance(DUE_SECONDS + len(JOBS) + 5)
+    [warning] = skip_warnings(caplog)
+    assert "`threads`" in warning
+
+
+def test_tick_that_is_skipped_behind_one_long_job_names_threads(fake_clock, fake_store, caplog):
+    jobs = Scheduler("shop", store=fake_store.link(), threads=1)
+    jobs.cron("1 0 * * *", name="long")(lambda: fake_clock.wait(threading.Event(), 200))
+    jobs.cron("2 0 * * *", name="urgent", catch_up="skip")(lambda: None)
+    with jobs:
+        fake_clock.advance(300)
+    [warning] = skip_warnings(caplog)
+    assert "`threads`" in warning
+
+
+def test_tick_that_was_too_late_before_the_burst_does_not_name_threads(fake_clock, fake_store, scheduler, caplog):
+    jobs = scheduler(fake_store.link())
+    jobs.cron("2 1 0 * * *", name="urgent", deadline=4)(lambda: None)
+    with jobs:
+        fake_clock.advance(1)
+    fake_clock.advance(2 * DUE_SECONDS)
+    with jobs:
+        fake_clock.advance(len(JOBS) + 5)
+    [warning] = skip_warnings(caplog)
+    assert "threads" not in warning
+
+
+def test_tick_that_is_lost_to_an_outage_does_not_name_threads(fake_clock, fake_store, scheduler, caplog):
+    register = fake_store.link()
+    jobs = scheduler(register)
+    jobs.cron("2 0 * * *", name="urgent", deadline=4)(lambda: None)
+    with jobs:
+        fake_clock.advance(DUE_SECONDS + 2.5)
+        register.cut = True
+        fake_clock.advance(2 * DUE_SECONDS)
+        register.cut = False
+        fake_clock.advance(2 * DUE_SECONDS)
+    [warning] = skip_warnings(caplog)
+    assert "threads" not in warning
