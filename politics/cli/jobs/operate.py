@@ -261,7 +261,8 @@ def retry(
     """Retry dead-lettered jobs, or run delayed jobs now.
 
     To retry the jobs that failed with one error:
-      politics jobs list --state dead -n 9999 | grep Timeout | cut -d' ' -f1 | xargs politics jobs retry
+      politics jobs list --state dead -n 9999 | grep Timeout |
+        cut -d' ' -f1 | xargs politics jobs retry
 
     Example: politics jobs retry --dead letters
     """

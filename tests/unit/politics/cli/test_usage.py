@@ -14,7 +14,7 @@ import typer
 from typer.testing import CliRunner
 
 import politics as package
-from politics.cli import COMMANDS, SECTIONS
+from politics.cli import COMMANDS, SECTIONS, load
 from politics.cli.common import aligned
 from politics.cli.usage import Command
 from tests.support import warm
@@ -27,6 +27,21 @@ pytestmark = pytest.mark.slow
 POLITICS = str(Path(sys.executable).with_name("politics"))
 
 every_help = pytest.mark.parametrize("words", [[], *([name] for name in COMMANDS)], ids=" ".join)
+
+
+def pages_of(words, command):
+    """Yield the words that name a command, and those of all its subcommands."""
+    yield words
+    for name, subcommand in getattr(command, "commands", {}).items():
+        yield from pages_of([*words, name], subcommand)
+
+
+def test_help_of_every_subcommand_is_at_most_80_columns() -> None:
+    pages = [words for name in COMMANDS for words in pages_of([name], load(name)) if len(words) > 1]
+    assert ["jobs", "retry"] in pages
+    for words in pages:
+        shown = politics(*words, "--help", COLUMNS="80").out
+        assert max(map(len, shown.splitlines())) <= 80, shown
 
 
 @every_help
