@@ -98,6 +98,14 @@ def test_missing_watch_permission_is_logged(cluster, opened, caplog, monkeypatch
     assert not hints.live
 
 
+def test_missing_list_permission_is_permanent_at_once(cluster, opened):
+    """Otherwise `politics status --check` would take it for a failed listing, and never be OK."""
+    cluster.api.add_namespace("no-list", verbs=["get"])
+    with pytest.raises(StoreUnavailable, match="403") as caught:
+        opened(cluster.url_of("no-list") + "&timeout=10").names()
+    assert caught.value.permanent
+
+
 def test_missing_namespace_is_an_error_and_not_a_conflict(cluster, opened):
     register = opened(f"kubernetes://missing?kubeconfig={cluster.api.admin_kubeconfig}")
     with pytest.raises(StoreUnavailable, match="create namespace missing") as caught:
