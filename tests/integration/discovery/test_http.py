@@ -302,3 +302,20 @@ def test_max_retries_moves_to_another_provider(shop):
         with pytest.raises(requests.ConnectionError):
             session.post(f"{API}/crash")
     assert [server.received[-1].path for server in (busy, up)] == ["/crash", "/crash"]
+
+
+def test_burst_of_first_requests_builds_one_inner_transport(shop, monkeypatch):
+    """Each would load the CA bundle."""
+    shop.provider()
+    built = []
+    build = httpx.HTTPTransport
+    together = threading.Barrier(4)
+
+    def get(client):
+        together.wait(DEADLINE)
+        return client.get(API, timeout=DEADLINE).status_code
+
+    monkeypatch.setattr(httpx, "HTTPTransport", lambda: built.append(1) or build())
+    with httpx.Client(transport=Transport(shop.consumer)) as client, ThreadPoolExecutor(4) as threads:
+        assert set(threads.map(get, [client] * 4)) == {200}
+    assert len(built) == 1
