@@ -20,7 +20,7 @@ WITHDRAWAL_DELAY_SECONDS = 0.5
 rejection and fails over, instead of losing its connection in the middle of a request."""
 DRAIN_POLL_SECONDS = 0.02
 CLOSING_CALL_SECONDS = 1.0
-"""How long `serve_forever` waits for a served method that has closed the registry. The method may never return."""
+"""How long a closing registry waits for its last responses: from a method that has closed it, and to queued calls."""
 MANY_OPEN_REGISTRIES = 20
 """More than a program needs, and few enough that the warning comes before the file descriptors run out."""
 
@@ -53,6 +53,13 @@ def wait_for_closing_call(server: Server) -> None:
     """If a served method has closed the registry, give it time to respond before the process exits."""
     deadline = uptime() + CLOSING_CALL_SECONDS
     while server._has_closing_call() and uptime() < deadline:
+        time.sleep(DRAIN_POLL_SECONDS)
+
+
+def wait_for_rejections(server: Server) -> None:
+    """After a withdrawal, let the queued calls send their rejections. A disconnected caller could not fail over."""
+    deadline = uptime() + CLOSING_CALL_SECONDS
+    while server._queued_calls() and uptime() < deadline:
         time.sleep(DRAIN_POLL_SECONDS)
 
 

@@ -492,3 +492,21 @@ def test_exit_waits_until_keys_are_deleted(old_store):
     subprocess.run([sys.executable, "-c", STOP_AND_EXIT, old_store], check=True, timeout=DEADLINE)
     with closing(sqlite3.connect(old_store.removeprefix("sqlite:///"))) as database:
         assert database.execute("SELECT count(*) FROM cells").fetchone() == (1,)  # the empty roster
+
+
+def test_participant_that_leaves_just_before_the_last_stops_waiting_for_a_poll(join):
+    store = MemoryRegister()
+    last = join(store, {"last": {}})
+    first = BoardParticipant("other", store, dict, print)
+    last.board.add(first)
+    until(lambda: listed(store))
+    polling, resume = threading.Event(), threading.Event()
+    last.pause = lambda: (polling.set(), resume.wait(DEADLINE))
+    assert polling.wait(DEADLINE)
+    leaving = threading.Thread(target=last.board.leave, args=(first, 2 * DEADLINE), daemon=True)
+    leaving.start()
+    until(lambda: last.board._waiting)
+    last.board.leave(last.voice)
+    resume.set()
+    until(lambda: not leaving.is_alive())
+    assert not listed(store)
