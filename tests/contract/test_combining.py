@@ -15,7 +15,7 @@ from election.stores.connections.combining_register import _combiner_of, combine
 from election.stores.memcached.register import MemcachedRegister
 from election.witness import WITNESS_CELL, confirm_no_loss
 from tests.contract.conftest import each_store, kinds
-from tests.support.busy_connection import full_front
+from tests.support.busy_connection import crowd_at
 from tests.support.registers import with_prefix, with_timeout
 from tests.support.servers.kubernetes import Kubernetes
 from tests.support.servers.proxy import Proxy
@@ -156,25 +156,25 @@ def test_renewal_bypasses_the_crowd(stores, names, no_stragglers):
         assert not any(read.done() for read in reads)
 
 
-def test_renewer_and_sender_overtake_callers_that_are_on_their_own(memcached, opened, name):
+def test_renewer_overtakes_a_crowd_that_holds_up_the_sender(memcached, opened, name):
     register = opened(with_timeout(SOON, memcached.url))
     make_free(register, [name])
     with (
         ThreadPoolExecutor(1) as pool,
         Lock(name, store=register, ttl=STEADY_TTL) as term,
-        full_front(register._holder.get().queue),
+        crowd_at(register._holder.get().queue),
     ):
-        alone = pool.submit(register.swap, f"{name} alone", b"data", None)
+        with one_batch(register, 1):
+            read = pool.submit(register.read, name)
         taken_at = term.written_at
         until(lambda: term.written_at > taken_at, "a renewal")
-        assert all(together(register, [partial(register.read, name)]))
-        assert not alone.done()
+        assert not read.done()
 
 
 @each_combining_store
 def test_combiner_sees_the_outcome_of_a_request_that_it_has_not_sent(stores, name):
     register = stores.client()
-    outcomes = _combiner_of(register)._outcomes
+    outcomes = _combiner_of(register)._queue.outcomes
     outcomes.record_failure("timed out")
     outcomes.record_failure("timed out")
     register.swap(name, b"data", None)

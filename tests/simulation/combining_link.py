@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from election import StoreUnavailable
 from election.register import Cell, Swap
-from election.request_queue import Outcomes
+from election.request_queue import RequestQueue
 from election.runtime.forks import ProcessLocal
 from election.stores.connections.combiner import Combiner
 from election.stores.connections.combining_register import CombiningRegister
@@ -34,7 +34,7 @@ class CombiningLink(CombiningRegister):
 
     def __init__(self, process: Process) -> None:
         self.world = process.world
-        self._combiner = ProcessLocal(partial(Combiner, self.batch_size, Outcomes()))
+        self._combiner = ProcessLocal(partial(Combiner, self.batch_size, RequestQueue()))
         self._wire = WitnessLink(process)
         self._has_fingerprint = process.pid % 2 == 0
         self._held_back: dict[str, Swap] = {}

@@ -12,7 +12,7 @@ import pytest
 from election import Lock, ReadWriteLock, Semaphore, StoreUnavailable, open_register, request_queue
 from election.locks.shared_lease import writer_lease_name
 from election.request_queue import PLACES_AT_FRONT, RequestQueue, call_with_deadline, make_thread_urgent
-from tests.support.busy_connection import full_front
+from tests.support.busy_connection import crowd_at
 from tests.support.waiting import DEADLINE, until
 
 PASSED = 0.0
@@ -118,14 +118,14 @@ def test_callers_that_give_up_leave_their_places_at_the_front(pool):
     assert patient.result(DEADLINE) == "sent"
 
 
-def test_only_an_urgent_thread_passes_a_full_front(pool):
+def test_only_an_urgent_thread_passes_a_crowd(pool):
     def urgent_request():
         make_thread_urgent()
         heir = pool.submit(contextvars.copy_context().run, request, queue)
         return request(queue), heir
 
     queue = RequestQueue()
-    with full_front(queue):
+    with crowd_at(queue):
         result, heir = pool.submit(urgent_request).result(DEADLINE)
         assert result == "sent"
         assert not wait([heir], timeout=0.05).done
@@ -134,7 +134,7 @@ def test_only_an_urgent_thread_passes_a_full_front(pool):
 
 def test_main_thread_takes_no_place_that_its_signal_handler_could_block(pool):
     queue = RequestQueue()
-    with full_front(queue):
+    with crowd_at(queue):
         assert request(queue) == "sent"
 
 
