@@ -14,7 +14,8 @@ Workers log a leadership claim every 20 ms, and every write to a file guarded by
 write is normal: the process stalled between its last check and the write.
 
 With `--minutes`, the store is a 10 ms round trip away, and each worker's process also has a `crowd` of threads that
-take locks. `holds` checks that no lock has two holders, and that its fencing tokens increase.
+take locks. `holds` checks that no lock has two holders, and that its fencing tokens increase. At the end,
+lock requests arrive at a fixed rate while the link to the store stalls, and their `backlog` must clear.
 
 Every server is killed, restarted, kept down, frozen and partitioned. memcached is also flushed and forced to evict. A
 quorum's leader must survive the restart, replacement, freeze, flush or partition of any one server, and the report
@@ -75,7 +76,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-from tests.hosts import holds, writes
+from tests.hosts import backlog, holds, writes
 from tests.hosts.cluster import WORKER, Cluster
 from tests.hosts.faults import faults
 from tests.hosts.kinds import KINDS
@@ -264,6 +265,7 @@ def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover
         make_chaos = partial(JobChaos, isolated=isolated)
         (directory / writes.FILE).touch()
     errors = []
+    backlog_figures = {}
     (directory / "effects").touch()
     (directory / holds.FILE).touch()
     with Cluster(directory, rng, KINDS[store], fork_server, program, **options) as cluster:
@@ -273,6 +275,8 @@ def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover
                 cluster.set_store_latency(STORE_LATENCY_SECONDS)
                 chaos.rounds(60 * minutes)
                 chaos.wait_for_locks()
+                if cluster.servers and not stopping.is_set():  # SQLite has no link to stall
+                    backlog_figures = backlog.stall_under_load(cluster)
             else:
                 if store == "memcached":
                     threading.Thread(target=chaos.probe_store, daemon=True).start()
@@ -285,6 +289,7 @@ def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover
     report.left_behind += cluster.surviving_processes
     chaos.check_writes(report)
     chaos.check_locks(report)
+    report.lock_figures |= backlog_figures
     if minutes:
         print(f"seed {seed}, {store}, {json.dumps(options)}\n{report}", flush=True)
     else:

@@ -62,8 +62,8 @@ class Cluster:
         self._rest = b""
         self._last: dict[str, Any] = {"t": 0.0, "who": "host1/0"}
         addresses = [f"{host.address}:{server.port}" for host, server in zip(hosts, self.servers, strict=True)]
-        url = kind.url.format(",".join(addresses), folder=folder)
-        self._options = {"store": url, "group": GROUP, "lease_ttl": TTL, "grace": 2.0} | options
+        self.url = kind.url.format(",".join(addresses), folder=folder)
+        self._options = {"store": self.url, "group": GROUP, "lease_ttl": TTL, "grace": 2.0} | options
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self.fast_failover = bool(options.get("fast_failover"))
         self._names: dict[str, str] = {}
@@ -77,12 +77,7 @@ class Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for process in self._processes.values():
-            process.send_signal(signal.SIGCONT)
-            process.send_signal(signal.SIGTERM)
-        for process in self._processes.values():
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                process.wait(DEADLINE)
+        self.stop_workers()
         for server in self.servers:
             server.stop()
         self._fork_server.end()
@@ -109,6 +104,15 @@ class Cluster:
             self._names[host] = name
             self._processes[host] = warm.Popen(worker, cwd=ROOT, env=environment, preexec_fn=enter_host)
         until(lambda: all(self.seen("log", who=name) for name in started), f"{started} to campaign")
+
+    def stop_workers(self) -> None:
+        """Shut down every worker, and wait for it."""
+        for process in self._processes.values():
+            process.send_signal(signal.SIGCONT)
+            process.send_signal(signal.SIGTERM)
+        for process in self._processes.values():
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(DEADLINE)
 
     def alive(self, host: str) -> bool:
         return host in self._processes and self._processes[host].poll() is None

@@ -55,6 +55,8 @@ class Kind:
         restarts_quickly: A restart takes less than a lease, so the leader survives it.
         replicated: One server is the master, and the others replicate it asynchronously (`SentinelHost`).
         lock_threads: How many threads take locks in each process. Few, if the store does not combine their requests.
+        locks_per_second: The rate of arrivals in `backlog`. If the store combines requests, it must do so to keep up.
+        delays_new_names: The first lock with each name waits for one lease.
     """
 
     server: str
@@ -65,6 +67,8 @@ class Kind:
     restarts_quickly: bool = False
     replicated: bool = False
     lock_threads: int = 16
+    locks_per_second: int = 16
+    delays_new_names: bool = False
 
 
 def memcached(within: Sequence[str], address: str, direct_address: str, folder: Path) -> Memcached:
@@ -312,7 +316,7 @@ def no_server(within: Sequence[str], address: str, direct_address: str, folder: 
 _memcacheds = functools.partial(Kind, "memcached", make=memcached, volatile=True, restarts_quickly=True)
 KINDS = {
     "memcached": _memcacheds(url="memcached://{}"),
-    "quorum": _memcacheds(url="quorum+memcached://{}", servers=3),
+    "quorum": _memcacheds(url="quorum+memcached://{}", servers=3, locks_per_second=6, delays_new_names=True),
     "sqlite": Kind("file", "sqlite:///{folder}/store.db", no_server, servers=0, lock_threads=2),
     "redis": Kind("redis", "redis://{}/0", redis, restarts_quickly=True),
     "sentinel": Kind("redis", "redis+sentinel://{}/mymaster", SentinelHost, servers=3, replicated=True),
@@ -321,7 +325,12 @@ KINDS = {
     "etcd": Kind("etcd", "etcd://{}", etcd),
     "zookeeper": Kind("zookeeper", "zookeeper://{}", zookeeper),
     "kubernetes": Kind(
-        "apiserver", "kubernetes://?kubeconfig={folder}/store/worker.kubeconfig&timeout=1", Kubernetes, lock_threads=2
+        "apiserver",
+        "kubernetes://?kubeconfig={folder}/store/worker.kubeconfig&timeout=1",
+        Kubernetes,
+        lock_threads=2,
+        locks_per_second=1,
+        delays_new_names=True,
     ),
 }
 """The valid values of `make chaos STORE=…`."""

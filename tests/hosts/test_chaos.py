@@ -46,6 +46,7 @@ def test_random_faults_violate_no_guarantee(tmp_path: Path) -> None:
         report, _ = run.communicate()
     assert run.returncode == 0, report
     assert "overlaps                        0\n" in report
+    assert "largest backlog" in report
     assert "BROKEN" not in report
 
 
