@@ -10,6 +10,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
+from election.runtime.django_pool import returning_pooled_connections
+
 T = TypeVar("T")
 
 MAX_RENEWER_THREADS = 64
@@ -49,6 +51,7 @@ class ThreadPool(Generic[T]):
                 pass  # thread limit reached; existing threads drain the queue
             return not self._queue or self._threads > 0
 
+    @returning_pooled_connections()
     def _run(self) -> None:
         while True:
             with self._added:
