@@ -28,6 +28,7 @@ class GreetingWait:
         deadline: the time on `clock` beyond which no wait is extended.
         fail_over: called when the server is slow. Returns True if the call will go to another one instead.
         overtime: by how much the waits have been extended so far.
+        is_only_busy: whether the deadline has ended the wait for a server that is answering and has no replacement.
     """
 
     silence: Callable[[], float]
@@ -36,6 +37,7 @@ class GreetingWait:
     deadline: float
     fail_over: Callable[[], bool]
     overtime: float = 0.0
+    is_only_busy: bool = False
 
     def shake_hands(self, sock: ssl.SSLSocket, timeout: float) -> None:
         """Perform the client side of the TLS handshake."""
@@ -52,14 +54,20 @@ class GreetingWait:
 
     def run(self, step: Callable[[float], T], timeout: float) -> T:
         """Return `step(timeout)`. After a `TimeoutError`, resume the step while the server is worth waiting for."""
-        due = self.clock() + timeout
+        started = self.clock()
+        due = started + timeout
         while True:
             try:
                 result = step(timeout)
             except TimeoutError:
-                timeout = min(self.max_silence - self.silence(), self.deadline - self.clock())
-                if timeout <= 0 or self.fail_over():
+                now = self.clock()
+                silence = self.silence()
+                if silence >= self.max_silence or self.fail_over():
                     raise
+                if now >= self.deadline:
+                    self.is_only_busy = silence < now - started  # an earlier answer may have come just before a freeze
+                    raise
+                timeout = min(self.max_silence - silence, self.deadline - now)
             else:
                 ended = min(self.clock(), self.deadline)
                 self.overtime += max(0.0, ended - due)

@@ -12,7 +12,7 @@ import pytest
 from discovery import Registry, RingServer
 from discovery.errors import ConnectionLost
 from discovery.registry import recheck
-from discovery.remote import Address, Client, Server, address_of
+from discovery.remote import Address, Client, Server, address_of, within
 from discovery.remote.client import Call
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Kind
@@ -137,6 +137,26 @@ def test_calls_at_two_slow_providers_evict_only_one_and_wait_for_the_other(stack
     greetings.set()
     assert len({call.result(DEADLINE) for call in calls}) == 1
     assert decisions.count(True) == 1
+
+
+@pytest.mark.parametrize("names", ["a", "ab"])
+@pytest.mark.parametrize("impatient", ["call", "probe"])
+def test_short_timeout_evicts_an_answering_provider_unless_it_is_the_last(
+    stack, monkeypatch, registry, names, impatient
+):
+    for name in names:
+        registry().register("Name", lambda name=name: name, name, shared=True)
+    client = registry()
+    proxy = proxies_by_name(client, len(names))["a"]
+    hold(stack, monkeypatch, Server, "_serve_client")
+    monkeypatch.setattr(client._client._pool, "silence", lambda server: 0.0)
+    if impatient == "call":
+        with pytest.raises(ConnectionLost, match="max_calls"):
+            within(proxy, 0.1)()
+    else:
+        client._finder.probe_timeout = 0.1
+        client._finder._abort_if_unresponsive(address_of(proxy)[1:])
+    assert [service.description for service in client.services()] == [names[-1]]
 
 
 def test_failover_skips_tried_providers_that_are_announced_again(registry):

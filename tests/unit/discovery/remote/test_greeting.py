@@ -51,3 +51,12 @@ def test_wait_ends(answers_until, can_fail_over_at, ends_at):
     with pytest.raises(TimeoutError):
         server.wait.run(server.greet, 2)
     assert server.now == ends_at
+    assert server.wait.is_only_busy == (ends_at == server.wait.deadline)
+
+
+def test_answer_from_before_a_short_wait_does_not_show_that_the_server_is_only_busy():
+    server = SlowServer(inf, answers_until=-0.1)
+    server.wait.deadline = 1
+    with pytest.raises(TimeoutError):
+        server.wait.run(server.greet, 1)
+    assert not server.wait.is_only_busy
