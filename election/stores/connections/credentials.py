@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 
 from election.clock import uptime
 from election.errors import StoreUnavailable
+from election.runtime.django_pool import returning_pooled_connections
 from election.runtime.forks import ProcessLocal
 from election.runtime.loggers import guarded_logger
 from election.stores.connections.failed_logins import (
@@ -297,6 +298,7 @@ class LoginSource:
         self._slowest_call_seconds = max(self._slowest_call_seconds, uptime() - call.started_at)
         call.end()
 
+    @returning_pooled_connections()  # each call has a new thread, and the secret may come from Django's database
     def _ask_provider(self) -> object:
         """Call a function, or a redis-py `CredentialProvider`. A class is instantiated once, because it may cache."""
         if isinstance(self._provider, type):
