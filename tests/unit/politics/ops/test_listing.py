@@ -109,6 +109,22 @@ def test_store_shared_with_a_cache_is_listed_for_under_a_tenth_of_the_time(store
     assert groups(poller.poll()) == ["new", "recent"]
 
 
+def test_slow_reads_delay_the_next_listing_less_than_slow_pages(store, monkeypatch):
+    def slow_versions(names):
+        store.seconds += 100
+        return [store.version(name) for name in names]
+
+    age_store(store, 6)
+    monkeypatch.setattr(store, "versions", slow_versions)
+    poller = poller_of(store)
+    poller.poll()
+    age_store(store, 1, name="new")
+    for seconds, unused in ((300, 6), (400, 7)):
+        store.seconds = seconds
+        poller.poll()
+        assert poller.omissions.unused == unused
+
+
 def test_new_member_and_removed_lock_are_noticed_between_listings(store):
     age_store(store, 10)
     peers = []
