@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable
 
+from election.runtime.django_pool import returning_pooled_connections
 from politics.peers.directory import process_directory
 from politics.peers.peer import Peer, PeerChange, changes
 from politics.runtime.loggers import guarded_logger
@@ -24,6 +25,7 @@ def watch(peers: Callable[[], tuple[Peer, ...]], callback: Callable[[PeerChange,
     wake = threading.Event()
     cancelled = threading.Event()
 
+    @returning_pooled_connections()
     def run() -> None:
         known: tuple[Peer, ...] = ()
         while not cancelled.is_set():
