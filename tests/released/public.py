@@ -50,7 +50,7 @@ rediss://HOST?ssl_cert_reqs=none&ssl_check_hostname=false&ssl_min_version=771&ss
 etcd://user:password@HOST:1,HOST:2/x?timeout=1 etcds://HOST?ca=FILE&cert=FILE&key=FILE&timeout=1
 zookeeper://user:password@HOST:1,HOST:2/x?timeout=1 zookeeper://HOST?ca=FILE&cert=FILE&key=FILE&timeout=1
 mysql://user:password@HOST:1,HOST:2/x?timeout=1&ssl=true&ca=FILE&cert=FILE&key=FILE mariadb://user@/x?socket=/run/x.sock
-memcached://HOST?prefix=x sqlite:///x.db?prefix=x redis://HOST?replicas=2
+memcached://HOST?prefix=x sqlite:///x.db?prefix=x redis://HOST?replicas=2 redis://HOST?evictions=volatile
 redis+sentinel://user:password@HOST:1,HOST:2/x/2 rediss+sentinel://HOST:1,HOST:2/x
 """
 """URLs that cover every option in docs/store-reference.md. Opening a store does not connect to it."""
