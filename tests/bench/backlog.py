@@ -1,8 +1,8 @@
 """How soon an asyncio server catches up after a fault while requests keep arriving, beside redis-py's `Lock`.
 
 Each request takes a lock with a new name. The time counts from the end of the fault, until no request fails and at most
-one second's arrivals are unfinished. Redis and memcached lose their data in the restart, so our locks first wait for
-one lease, and redis-py's do not.
+`MAX_BACKLOG` are unfinished. Redis and memcached lose their data in the restart, so our locks first wait for one lease,
+and redis-py's do not.
 """
 
 import math
@@ -21,6 +21,8 @@ from tests.support.servers.redis import RedisServer
 from tests.support.waiting import DEADLINE
 
 REQUESTS_PER_SECOND = sized(40, 2)
+MAX_BACKLOG = 2 * REQUESTS_PER_SECOND
+"""Even without a fault, a request can take a second on memcached."""
 ROUND_TRIP_MS = sized(30, 2)
 STALL_SECONDS = sized(4, 0.1)
 TTL_SECONDS = sized(10, 1)
@@ -38,19 +40,16 @@ def restart(server: Server, _proxy: Proxy) -> None:
 
 
 def catch_up(library: str, server: Server, fault: Callable[[Server, Proxy], None]) -> tuple[float, str]:
-    """Return the seconds until the backlog has gone, which may be infinite, and the figure to print."""
+    """Return the seconds until the backlog has gone, and the figure to print. May raise `BacklogRemains`."""
     with Proxy(server.port) as proxy:
         proxy.delay = ROUND_TRIP_MS / 2000
         url = server.url.replace(f":{server.port}", f":{proxy.port}")
         rate = REQUESTS_PER_SECOND
-        with steady_arrivals(url, rate=rate, max_backlog=rate, ttl=TTL_SECONDS, library=library) as arrivals:
+        with steady_arrivals(url, rate=rate, max_backlog=MAX_BACKLOG, ttl=TTL_SECONDS, library=library) as arrivals:
             started_at = now()
             fault(server, proxy)
             repaired_at = now()
-            try:
-                seconds = arrivals.wait_until_caught_up(repaired_at) - repaired_at
-            except BacklogRemains:
-                return math.inf, f"over {DEADLINE:g} s"
+            seconds = arrivals.wait_until_caught_up(repaired_at) - repaired_at
             failed = sum(not response.served for response in arrivals.responses(started_at))
             return seconds, f"{seconds:.1f} s, {failed} failed"
 
@@ -61,7 +60,11 @@ def rows() -> Iterator[Row]:
         for fault in (stall, restart):
             _, baseline = catch_up("redis-py", redis, fault)
             for store, server in servers.items():
-                seconds, figure = catch_up("politics", server, fault)
+                try:
+                    seconds, figure = catch_up("politics", server, fault)
+                except BacklogRemains as error:
+                    seconds = math.inf
+                    figure = f"over {DEADLINE:g} s: {error}"
                 limit = AIM_SECONDS
                 if fault is restart and server is not postgresql:
                     limit += TTL_SECONDS

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from tests.support.processes import Process, running
-from tests.support.waiting import until
+from tests.support.waiting import DEADLINE, until
 
 
 class Response(NamedTuple):
@@ -71,7 +71,7 @@ def steady_arrivals(
     """Run a server that gets `rate` requests a second, and yield once it keeps up. `within` is a command prefix."""
     program = (sys.executable, "-m", "tests.support.programs.order_server")
     with running(*within, *program, library, url, rate, ttl) as process:
-        process.line("{")
+        process.line("{", timeout=2 * DEADLINE)  # on some stores, this takes three leases
         arrivals = Arrivals(process, rate, max_backlog)
         try:
             arrivals.wait_until_caught_up()

@@ -35,8 +35,9 @@ class OrderServer:
         self._backlog = 0
 
     async def serve(self, rate: int) -> None:
-        while not await self._lock_an_order():  # a new store grants no lock at first
-            await asyncio.sleep(1 / rate)
+        for _ in range(2):  # wait until a new store grants new names, which takes memcached over one lease
+            while not await self._lock_an_order():
+                await asyncio.sleep(1 / rate)
         started_at = time.monotonic()
         async with asyncio.TaskGroup() as requests:
             for number in itertools.count():
