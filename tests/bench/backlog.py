@@ -1,7 +1,7 @@
 """How soon an asyncio server catches up after a fault while requests keep arriving, beside redis-py's `Lock`.
 
 Each request takes a lock with a new name. The time counts from the end of the fault, until no request fails and at most
-`MAX_BACKLOG` are unfinished. Redis and memcached lose their data in the restart, so our locks first wait for one lease,
+`MAX_BACKLOG` are unfinished. A store may lose records in a restart, so our locks then wait for one lease,
 and redis-py's do not.
 """
 
@@ -66,7 +66,7 @@ def rows() -> Iterator[Row]:
                     seconds = math.inf
                     figure = f"over {DEADLINE:g} s: {error}"
                 limit = AIM_SECONDS
-                if fault is restart and server is not postgresql:
+                if fault is restart:
                     limit += TTL_SECONDS
                 load = f"{store}, {ROUND_TRIP_MS} ms away, {REQUESTS_PER_SECOND} locks a second"
                 what = f"{load}: backlog after a {fault.__name__} / {limit} s"
