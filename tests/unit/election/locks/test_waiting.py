@@ -150,6 +150,12 @@ def test_second_late_takeover_blames_the_ttl(make):
     assert len(delays) == 8
 
 
+def test_lock_without_a_timeout_warns_of_late_takeovers_and_outlasts_them(own_log):
+    with Rehearsal() as test, confirmed_late(test, exclusive, [2 * TTL] * 3).acquire() as term:
+        assert term.valid
+    assert sum("too slow" in record.getMessage() for record in own_log.records) == 1
+
+
 def take_and_die(test: Rehearsal, kind: type[LockCandidate], name: str) -> None:
     candidate = kind(test.store.link(), name, LeasePolicy(TTL), renew_with=lambda _register, _term: None)
     assert candidate.attempt()
