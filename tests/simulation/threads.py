@@ -214,6 +214,7 @@ class _Simulated:
     TIMEOUT_MAX = threading.TIMEOUT_MAX
     Thread, Event, Lock = Thread, Event, Lock
     get_native_id = threading.get_native_id
+    main_thread = threading.main_thread  # no simulated thread runs signal handlers
 
     @staticmethod
     def get_ident() -> int:
