@@ -39,7 +39,9 @@ def interrupt_exit(block, step):
     """
     places = itertools.count()
 
-    def interrupt(_frame, event, _argument):
+    def interrupt(_frame, event, argument):
+        if event == "c_return" and argument.__name__ == "__enter__":
+            return  # newer Pythons report this gap between a mutex and its `with` block, which no code can guard
         if event in ("call", "c_return") and term.valid and next(places) > step:  # `setprofile` returns first
             raise Interruption
 
