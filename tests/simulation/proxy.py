@@ -226,7 +226,7 @@ def identity_of_another_server(self: RestartingStore, kind: str, now: float, rng
 
 
 def breakage(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
-    return Breakage("8", what, 20_000, patches, PROXY_FAULTS, first=9, world=ProxyWorld)
+    return Breakage("8", what, 20_000, patches, PROXY_FAULTS, first=4, world=ProxyWorld)
 
 
 CAUGHT = (

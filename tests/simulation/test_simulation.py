@@ -82,7 +82,7 @@ def test_at_most_one_leader_when_a_new_file_skips_the_wait() -> None:
 
 def test_at_most_one_leader_when_a_swap_lands_after_a_memcached_restart() -> None:
     """A proxy keeps connections open and buffers swaps while the server restarts."""
-    done = list(worlds(10_000, first=5, kinds=PROXY_FAULTS, make=ProxyWorld, seconds=WORLD_SECONDS))
+    done = list(worlds(10_000, first=11, kinds=PROXY_FAULTS, make=ProxyWorld, seconds=WORLD_SECONDS))
     assert sum(world.strays for world in done if isinstance(world, ProxyWorld)) > 1, (
         "too few swaps landed after a restart"
     )

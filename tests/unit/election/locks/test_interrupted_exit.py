@@ -41,7 +41,7 @@ def interrupt_exit(block, step):
 
     def interrupt(_frame, event, argument):
         if event == "c_return" and argument.__name__ == "__enter__":
-            return  # newer Pythons report this gap between a mutex and its `with` block, which no code can guard
+            return  # newer Pythons report this to a profiler, but 3.15 runs no signal handler here
         if event in ("call", "c_return") and term.valid and next(places) > step:  # `setprofile` returns first
             raise Interruption
 
