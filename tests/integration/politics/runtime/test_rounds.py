@@ -301,8 +301,8 @@ def test_shards_share_their_requests_and_at_most_double(group, rounds):
     member = group.start_member(64)
     until(lambda: len(member.owned) == 64)
     assert [len(names) for names in rounds[-5:]] == [2, 4, 8, 16, 32]
-    for_job_index = 2 * 7  # a read and a write for each of the seven rounds of takeovers
-    assert group.proxy.request_count < 2 * 64 + for_job_index  # alone, a shard takes three
+    assert len(set().union(*rounds[:-5])) >= 60  # the first reads came in rounds too
+    assert group.proxy.request_count < 2 * 64  # alone, a shard takes three
     group.proxy.request_count = 0
     member.stop()
     assert group.held() == []
