@@ -1,7 +1,7 @@
 """Returns connections to Django's pool, which does not notice that a thread ends.
 
 Many of our threads are brief. If the application's log handler or callback queries the database on one of them, the
-pool would lose a connection for good. This module never imports Django.
+pool would lose a connection permanently. This module never imports Django.
 """
 
 import contextlib
