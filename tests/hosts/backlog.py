@@ -6,6 +6,7 @@ The link is slow and the rate is low. So round trips limit the server, and the r
 import time
 
 from tests.hosts.cluster import Cluster
+from tests.hosts.faults import has_one_volatile_server
 from tests.support.arrivals import steady_arrivals
 from tests.support.programs.order_server import TIMEOUT_SECONDS
 from tests.support.programs.token_worker import now
@@ -21,6 +22,9 @@ NEW_NAME_SECONDS = TTL_SECONDS + 4
 def stall_under_load(cluster: Cluster) -> dict[str, int]:
     """Replace the workers with one server, and stall its link. Return figures to report, or raise `BacklogRemains`."""
     cluster.stop_workers()
+    if has_one_volatile_server(cluster.kind):
+        # A fault may have made memcached evict. Every new name then waits one lease, until the server restarts.
+        cluster.servers[0].restart()
     cluster.set_store_latency(ONE_WAY_SECONDS)
     host = cluster.network.hosts[cluster.workers[0]]
     rate = cluster.kind.locks_per_second

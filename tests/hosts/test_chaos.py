@@ -50,6 +50,15 @@ def test_random_faults_violate_no_guarantee(tmp_path: Path) -> None:
     assert "BROKEN" not in report
 
 
+def test_backlog_clears_when_the_last_fault_made_memcached_evict(tmp_path: Path) -> None:
+    with chaos(tmp_path, minutes=0.01, seed=6) as run:
+        report, _ = run.communicate()
+    assert "faults injected                 1\n" in report
+    assert "memcached filled" in report, "choose a seed that starts with this fault"
+    assert run.returncode == 0, report
+    assert "largest backlog" in report
+
+
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_interrupted_run_reports_and_leaves_no_process_behind(tmp_path: Path, how: signal.Signals) -> None:
     with chaos(tmp_path, minutes=5, seed=7) as run:
