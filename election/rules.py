@@ -58,6 +58,15 @@ class View:
         ttl = max(self.ttl, record.ttl)
         return View(record, version, since, fence, ttl, self.attempt, generation, marked_until, self.second_seq)
 
+    def with_earlier_sighting(self, other: "View | None") -> "View":
+        """Return this view with the time of `other`, if that received the same record first, on the same clock."""
+        if other is None or other.record is None or self.record is None:
+            return self
+        is_same_write = other.record.key == self.record.key and other.generation == self.generation
+        if is_same_write and other.since < self.since:
+            return replace(self, since=other.since)
+        return self
+
     def after_trying(self, attempt: tuple[int, float] | None) -> "View":
         """Return a copy of this view with a new `attempt`, which has had no second try."""
         return View(  # faster than `replace`
@@ -235,6 +244,16 @@ def next_step(view: View, me: str, policy: LeasePolicy, now: float, wall_ms: int
     if may_skip_wait and remembers is None:
         return Ask(seconds=policy.distrusted(max(policy.ttl, view.ttl)), witness_only=record.foreign)
     return Wait(until=free_at)
+
+
+def may_open(view: View, policy: LeasePolicy, now: float) -> bool:
+    """Return whether a candidate may swap the observed version for an open record, instead of taking it (rule 18).
+
+    An empty cell proves nothing, and an open record needs no swap.
+    """
+    if view.record is None or view.record.state is State.OPEN:
+        return False
+    return now >= view.free_at(policy)
 
 
 @dataclass(frozen=True, slots=True)
