@@ -74,6 +74,18 @@ def test_pitfalls_are_reported(expression: str, pattern: str) -> None:
     assert next(schedule.after(0))
 
 
+@pytest.mark.parametrize(
+    ("expression", "has_other_fields"),
+    [
+        *((text, False) for text in ("*/7 * * * *", "0 */5 * * *", "0 0 */2 * *", "*/45 * * * * *", "0 0 * * */2")),
+        *((text, True) for text in ("*/7 9-17 * * *", "*/7 * * * 1-5", "30 */5 * * *", "0 3 */2 * *", "0 0 */2 6 *")),
+    ],
+)
+def test_advice_for_an_uneven_step_says_what_an_interval_would_drop(expression: str, has_other_fields: bool) -> None:
+    (warning,) = Cron(expression).surprises
+    assert ("ignore the other fields" in warning) == has_other_fields
+
+
 @pytest.mark.parametrize(("zone", "keyword"), [("EST", "America/New_York"), ("Etc/GMT+2", "2 h behind")])
 def test_misleading_time_zone_is_reported(zone: str, keyword: str) -> None:
     (warning,) = Cron("0 3 * * *", zone).surprises
@@ -132,6 +144,13 @@ def test_time_zone_suggestion_is_the_same_place(name, meant):
         ("0 3 * * * backup", "command"),
         ("@daily /srv/backup", "command"),
         ("0 3 * * * curl https://user:hunter2@example.com/?full", "command"),
+        ("0 3 * * * report --password hunter2 --zone Europe/Berlin", "command"),
+        ("0 7 * * MON-FRI America/New_York", "timezone='America/New_York'"),
+        ("0 0 7 * * * utc", "timezone="),
+        ("@daily (Europe/Berlin)", "timezone='Europe/Berlin'"),
+        ("0 7 * * * TZ=Asia/Tokyo", "timezone='Asia/Tokyo'"),
+        ("0 7 * * * CET", "time zone"),
+        ("0 7 * * * +01:00", "time zone"),
         ("0 3 * * * 2027", "six fields"),
         ("0 0 3 * * Monday", "day-of-week"),
     ],
