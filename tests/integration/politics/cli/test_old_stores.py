@@ -12,6 +12,8 @@ from election import StoreUnavailable, open_register
 from election.record import State, decode
 from election.stores.sqlite.register import SQLiteRegister
 from politics import Scheduler, TokenWorker
+from politics.cli.old_locks import OldLocks
+from politics.ops.doctor.probe import unreadable
 from politics.worker.history.runs import history_key
 from tests.support.commands import politics
 from tests.support.old_stores import age_store
@@ -37,6 +39,7 @@ main()
 @pytest.fixture(autouse=True)
 def small_pages_and_no_recheck(monkeypatch):
     monkeypatch.setattr("election.register.NAMES_PER_PAGE", 10)
+    monkeypatch.setattr("election.stores.pages.MIN_NAMES_PER_BATCH", 10)
     monkeypatch.setattr("politics.cli.check.RECHECK_SECONDS", 0.0)
     monkeypatch.setattr("politics.cli.check.TIMEOUT_SECONDS", DEADLINE)
 
@@ -128,6 +131,28 @@ def test_forget_asks_once_and_shows_progress_only_on_a_terminal(store):
         assert "so far" in screen.text
         assert register.names() == recent
     assert politics(*FORGET, store, "--yes") == (0, "", "")
+
+
+@pytest.mark.parametrize(
+    "read_all",
+    [lambda register: OldLocks(register, "*", 86_400).describe(), lambda register: unreadable(register, [])],
+    ids=["forget", "doctor"],
+)
+def test_small_pages_are_read_together(store, monkeypatch, read_all):
+    """On a Redis that is also a cache, each page of the scan has only a few leases."""
+    batch_sizes = []
+    read_many = SQLiteRegister.read_many
+
+    def count_and_read(self, keys):
+        batch_sizes.append(len(keys))
+        return read_many(self, keys)
+
+    with closing(open_register(store)) as register:
+        age_store(register, 45)
+        monkeypatch.setattr("election.stores.pages.MIN_NAMES_PER_BATCH", 30)
+        monkeypatch.setattr(SQLiteRegister, "read_many", count_and_read)
+        read_all(register)
+    assert batch_sizes == [30, 15]
 
 
 def test_interrupted_forget_leaves_no_history_behind_and_can_be_repeated(store, monkeypatch):
