@@ -8,7 +8,9 @@ import socket
 import sys
 import threading
 import time
+import uuid
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +24,7 @@ from tests.support import warm
 from tests.support.commands import politics
 from tests.support.harness import MakeStage
 from tests.support.programs import slow_check
+from tests.support.servers.memcached import MemcachedStores
 from tests.support.stores import KINDS
 from tests.support.waiting import DEADLINE, until
 
@@ -182,6 +185,25 @@ def test_unresponsive_store_is_critical() -> None:
         status, line = check("mailer", "--store", f"memcached://127.0.0.1:{server.getsockname()[1]}")
     assert status == 2
     assert line.startswith("CRITICAL - The store is unreachable")
+
+
+def test_one_stopped_server_of_a_list_is_critical(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The listing fails too, but not because the store is large. The worker's own server still responds."""
+    monkeypatch.setattr(check_module, "RECHECK_SECONDS", 0.0)
+    monkeypatch.setattr(check_module, "TIMEOUT_SECONDS", DEADLINE)
+    monkeypatch.setattr(check_module, "PING_AFTER_SECONDS", DEADLINE)
+    with MemcachedStores(size=2) as servers, closing(open_register(servers.url)) as register:
+        names = (f"mailer-{uuid.uuid4().hex[:8]}" for _ in itertools.count())
+        group = next(name for name in names if register.shard(name).port != servers.port)
+        worker = TokenWorker(group=group, store=servers.url, iteration_length=600, lease_ttl=2)
+        worker.start(lambda: None)
+        try:
+            until(lambda: politics("status", "--check", "--store", servers.url).status == 0)
+            servers.stop()
+            result = politics("status", "--check", "--store", servers.url)
+        finally:
+            worker.stop()
+    assert (result.status, servers.address in result.out) == (2, True)
 
 
 def check_with_faults(*faults_and_groups: str) -> tuple[int, str]:

@@ -68,3 +68,15 @@ def test_only_a_split_in_the_last_poll_is_critical(rows, expected, groups, monke
         check_module.check(lambda: contextlib.nullcontext(poller), groups)
     assert ended.value.exit_code == expected
     assert ("split brain" in capsys.readouterr().out) == (expected is Status.CRITICAL)
+
+
+@pytest.mark.parametrize(("is_pinged", "expected"), [(True, Status.UNKNOWN), (False, Status.CRITICAL)])
+def test_after_a_failed_listing_only_a_ping_shows_that_the_store_responds(is_pinged, expected):
+    """One server of a list is frozen, and the other has just responded."""
+    poller = HangingPoller([])
+    poller.omissions.listing_failed = True
+    pinged = threading.Event()
+    if is_pinged:
+        pinged.set()
+    status, _ = check_module._timeout_result([poller], pinged, check_module._LastPoll())
+    assert status is expected
