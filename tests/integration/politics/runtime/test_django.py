@@ -247,6 +247,16 @@ with feed("orders", map(use_database, range(3)), store="memory://", progress=Fal
     for _ in items(offered):
         pass
 """,
+    "politics-logs": """
+import pickle, socket
+from politics.worker.isolated import logs
+run, worker = socket.socketpair()
+thread = threading.Thread(target=logs.receive_records, args=[worker], name="politics-logs", daemon=True)
+thread.start()  # it goes on, as during a long isolated run
+record = logs._encode(logging.makeLogRecord({"name": "election", "levelno": logging.ERROR}))
+run.sendall(pickle.dumps(("election", logs._Origin("election", "shop.py", 1), record)))
+until(lambda: used, "the record")
+""",
     "any thread that logs": """
 thread = threading.Thread(target=log.warning, args=["text"], name="any thread that logs")
 thread.start()
