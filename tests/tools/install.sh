@@ -20,15 +20,13 @@ missing() {
     for file in $files; do [ -e "$file" ] || echo "$file"; done
 }
 [ -z "$(missing)" ] && exit 0
-as_root=; [ "$(id -u)" = 0 ] || as_root="sudo"
 how="Install them with your package manager"
 if command -v apt-get >/dev/null; then
     how="As root, run: apt-get install $packages $alone"
-    if [ -z "$as_root" ] || command -v sudo >/dev/null; then
+    if [ "$(id -u)" = 0 ] || command -v sudo >/dev/null; then
         echo "installing $(missing | xargs) ..."
-        install="$as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq -o DPkg::Lock::Timeout=600"
-        $as_root apt-get update -qq >/dev/null && $install $packages >/dev/null &&
-            $install --no-install-recommends $alone >/dev/null
+        install="$(dirname "$0")/install_with_apt.sh"
+        sh "$install" $packages && sh "$install" --no-install-recommends $alone
     fi
 fi
 PATH=$PATH:$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | tail -1):/usr/share/zookeeper/bin

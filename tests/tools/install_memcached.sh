@@ -5,7 +5,7 @@ has memcached && exit 0
 sudo=; [ "$(id -u)" = 0 ] || sudo=sudo
 echo "installing memcached ..."
 if has brew; then brew install --quiet memcached
-elif has apt-get; then $sudo apt-get update -qq && $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq memcached
+elif has apt-get; then sh "$(dirname "$0")/install_with_apt.sh" memcached
 elif has dnf; then $sudo dnf install -y -q memcached
 elif has zypper; then $sudo zypper --non-interactive --quiet install memcached
 elif has pacman; then $sudo pacman -S --noconfirm --quiet memcached

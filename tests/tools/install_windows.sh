@@ -7,14 +7,11 @@ set -eu
 has() { command -v "$1" >/dev/null; }
 has micromamba || { echo "make windows gets Python from conda-forge. Install micromamba, then run make again."; exit 1; }
 version=3.11  # later versions call CopyFile2 and VariantToString, which Wine 8 lacks
-sudo=; [ "$(id -u)" = 0 ] || sudo=sudo
 
 if ! { has wine && has ld && has ip; }; then
     has apt-get || { echo "make windows needs wine, ld and ip. Install them, then run make again."; exit 1; }
     echo "installing Wine ..."
-    $sudo apt-get update -qq || true  # fails while another apt-get is updating
-    $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=600 \
-        wine wine64 binutils iproute2 >/dev/null
+    sh tests/tools/install_with_apt.sh --no-install-recommends wine wine64 binutils iproute2
 fi
 
 echo "installing Python $version for Windows into $1 ..."
