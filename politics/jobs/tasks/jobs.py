@@ -218,7 +218,8 @@ class Jobs:
             work: the task or bound method.
             args, kwargs: the arguments: anything that `Queue.put` accepts, plus dataclasses and enums that appear in
                 the task's type annotations.
-            priority, run_at, key, on: as for `Queue.put`.
+            priority, run_at, key, on: as for `Queue.put`. A job that already has the `key` keeps its own `run_at` and
+                `priority`. To move it, call `Receipt.cancel`, and enqueue it again.
             once: the term of a `Scheduler` tick. The same call is enqueued only once per tick, even if several
                 processes run the tick.
 
