@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +18,15 @@ import pytest
 
 import election
 from election import Candidate, LeasePolicy, StoreUnavailable, open_register
+from election.record import State, decode
+from politics import Lock, Semaphore
 from politics.cli import resign
 from politics.cli.demo.cluster import ENVIRONMENT
 from politics.cli.demo.worker import FileMover
 from politics.cli.status import SHOW_ALL_LIMIT, GroupPoller
 from tests.support import commands, warm
 from tests.support.harness import MakeStage
+from tests.support.old_stores import age_store
 from tests.support.overview import leave_locks
 from tests.support.processes import read_proc, running
 from tests.support.programs.token_worker import now
@@ -368,9 +372,28 @@ def test_resign_does_not_force_out_a_leader_that_ignores_it(make_stage: MakeStag
     status, said = call("resign", stage.options["group"], "--store", old_store, "--timeout", "0.5")
     assert status == 1
     assert "not handed over" in said
+    assert "expired" not in said
     asked = now()
     until(lambda: any(e["until"] > asked + 5 for e in stage.events("claim", fence=election["fence"])), "a renewal")
     assert len(stage.events("elected")) == 1
+
+
+def test_resign_says_that_a_dead_holder_has_stopped_renewing(old_store: str) -> None:
+    with contextlib.closing(open_register(old_store)) as register:
+        (name,) = age_store(register, 1)
+        cell = register.read(name)
+        register.swap(name, replace(decode(name, cell.data), state=State.HELD, ttl_ms=200).encode(), cell.version)
+    with running(POLITICS, "resign", name, "--store", old_store, "--timeout", "1h") as asking:
+        asking.line("stopped renewing")
+        with Lock(name, store=old_store):
+            assert asking.result()[0] == 0
+
+
+@pytest.mark.parametrize("command", ["resign", "history"])
+def test_name_of_a_semaphore_leads_to_its_permit(old_store: str, command: str) -> None:
+    with Semaphore("gpu", 1, store=old_store):
+        status, said = call(command, "gpu", "--store", old_store)
+    assert (status, "semaphore" in said, "'gpu/0'" in said) == (1, True, True)
 
 
 def test_resign_exit_codes_without_a_leader(old_memcached: Memcached) -> None:
