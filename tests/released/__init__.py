@@ -33,9 +33,12 @@ COMMITS = {
     "1.3.0": "d0659020",
     "1.4.0": "3cd30a2d",
     "1.5.0": "8b9c8693",
+    "1.6.0": "396b28ed",
 }
 """The commit of each release, oldest first. Everywhere else, tests name a release by its version."""
 RELEASED = tuple(COMMITS)
+IN_CI = (RELEASED[0], *RELEASED[-2:])
+"""The slowest tests of the other releases run nightly, or each release would make CI slower."""
 
 UNRELEASED_COMMITS = {"early-queue-1": "dfcd785", "early-queue-2": "d3fde7e"}
 """Development versions before 0.2.0, whose job tables still migrate."""

@@ -18,7 +18,7 @@ from discovery.registry import Service, ServiceURL
 from discovery.remote import Address
 from discovery.tuples import SimpleRenewer, TupleEvent
 from election import BadStoreURL
-from tests.released import RELEASED, run_released, unpack
+from tests.released import IN_CI, RELEASED, run_released, unpack
 from tests.support.documentation import runs
 from tests.support.processes import ROOT
 
@@ -52,6 +52,7 @@ RUN = {
     "1.3.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "1.4.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
     "1.5.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
+    "1.6.0": ["unit/project/test_documentation", "integration/examples/test_readme"],
 }
 """The test files of each release that run its examples and snippets."""
 
@@ -123,6 +124,7 @@ TEST_PATCHES = {
     "1.3.0": {},
     "1.4.0": {},
     "1.5.0": {},
+    "1.6.0": {},
 }
 """Replacements that adapt each release's tests to current output."""
 
@@ -146,8 +148,6 @@ def unpack_programs(release: str, folder: Path) -> None:
         path.write_text(text)
 
 
-IN_CI = (RELEASED[0], *RELEASED[-2:])
-"""The programs of the other releases run nightly, or each release would make CI slower."""
 PROGRAMS = [
     pytest.param(release, tests, marks=() if release in IN_CI else pytest.mark.nightly)
     for release in RUN
