@@ -7,7 +7,7 @@ import typer
 
 from discovery.signals import SignalQueue
 from election.clock import SystemClock
-from election.record import check_name
+from election.record import check_name, shorten_name
 from politics.cli.common import (
     ServersOption,
     StoreOption,
@@ -51,6 +51,7 @@ def cancel(
 
     Example: politics cancel shop/bill --store redis://localhost
     """
+    group = shorten_name(group)
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
         run = CanceledRun(register, group, send_cancel(register, check_name(group)))
         if not run.exists:

@@ -2,19 +2,20 @@
 
 import math
 import signal
+from functools import partial
 from typing import Annotated
 
 import typer
 
 from discovery.signals import SignalQueue
 from election.clock import SystemClock, wall_ms
+from election.record import shorten_name
 from politics.cli import common
 from politics.cli.common import ServersOption, StoreOption, open_store, print_error, print_wrapped, store_retry_policy
 from politics.cli.durations import DURATION, duration
 from politics.cli.schedules import parse_instant
-from politics.ops.group import Group
+from politics.ops.new_entry import trigger_run
 from politics.ops.triggered_run import POLL_SECONDS, TriggeredRun
-from politics.worker.cron.schedule import to_datetime
 
 MAX_RETRY_SECONDS = 2.0
 EXIT_NOT_FINISHED = 75
@@ -44,6 +45,9 @@ def trigger(
     leader, the next one runs it. The command waits and reports the result. Ctrl-C stops waiting but does not cancel
     the run.
 
+    For a new entry of Scheduler.each, the command first waits up to 15 s for a scheduler to find it, even with
+    --wait 0. Ctrl-C then leaves it untriggered.
+
     Exit status:
       0    the job succeeded, or with --wait 0 was requested
       1    the job failed or was canceled, or GROUP cannot be triggered
@@ -55,9 +59,10 @@ def trigger(
     instant = None if tick is None else parse_instant(tick, "--tick")
     if instant is not None and instant > wall_ms():
         raise typer.BadParameter(f"--tick {tick!r} is in the future. Only past ticks can be backfilled")
+    group = shorten_name(group)
     with open_store(store, servers) as register, SignalQueue(signal.SIGINT, signal.SIGTERM) as signals:
-        backfill = None if instant is None else to_datetime(instant)
-        run = Group(group, store=register).trigger(backfill)
+        report_wait = partial(print_wrapped, f"waiting for a scheduler to find the entry {group} …")
+        run = trigger_run(register, group, instant, on_wait=report_wait, sleep=partial(common.pause, signals))
         print_wrapped(f"triggered {group}")
         if wait != 0:
             raise typer.Exit(_follow(run, signals, wait))

@@ -29,6 +29,7 @@ from politics.runtime.outcome import CANCELED
 from politics.worker import slots
 from politics.worker.agenda import CANCEL, TRIGGER, format_instant
 from politics.worker.cron import ticks
+from politics.worker.cron.each import removal_ms
 from politics.worker.history.reader import read_history
 from politics.worker.history.runs import DONE, FAILED, INTERRUPTED, MAX_RUNS, SKIPPED, RunRecord
 from politics.worker.triggers import cancels, read_tick_trigger
@@ -42,6 +43,7 @@ HISTORY_LAG_SECONDS = 2.0
 """How long to wait for a finished run to appear in the history."""
 UNKNOWN = "unknown"
 LOST_TRIGGER = "The store lost the group's record, and the trigger with it. Trigger it again"
+REMOVED_ENTRY = "The entry was removed before the run started: its source no longer returns it"
 REPLACED_TRIGGER = "Another trigger has replaced this one. See `politics history` for whether it ran"
 LOST_RESULT = "The run has ended, but its result is not in the history. See the worker's log"
 
@@ -52,7 +54,7 @@ class TriggerResult:
 
     Attributes:
         outcome: `"done"`, `"failed"` or `"interrupted"`, as in the history. `"unknown"` if the store has lost the
-            trigger or the result, or another trigger has replaced it.
+            trigger or the result, another trigger has replaced it, or its entry was removed.
         error: why it did not succeed, or None.
     """
 
@@ -207,9 +209,9 @@ class TriggeredRun:
         if stored_id != self._id and self._own_runs():
             return self._check_history()
 
-        # 2. The store has lost the trigger.
+        # 2. The store has lost the trigger, or the removal of an entry has dropped it.
         if not stored_id:
-            return self._unknown(LOST_TRIGGER)
+            return self._unknown(LOST_TRIGGER if removal_ms(record) is None else REMOVED_ENTRY)
 
         # 3. The trigger is still pending.
         if stored_id == self._id:
