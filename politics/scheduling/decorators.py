@@ -1,0 +1,199 @@
+"""`SchedulerDecorators`: the methods with which an application registers a `Scheduler`'s jobs."""
+
+import enum
+from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, Never, TypeVar
+
+from election import BadPolicy, LeasePolicy
+from election.durations import Duration, total_seconds
+from election.record import check_name
+from election.runtime.enum_names import warn_of_enum_names
+from politics.runtime import refusals
+from politics.runtime.daemon import Daemon, is_running
+from politics.runtime.familiar_names import advising_on_keywords
+from politics.runtime.validation import check_time_limit
+from politics.scheduling.job_function import JobDefinition, checked_job
+from politics.worker.attempts import Retry, read_on_error
+from politics.worker.cron.policy import make_rules
+from politics.worker.cron.schedule import Every, Schedule, Zone, cron_schedule
+from politics.worker.options import CatchUp, OnError, OnFailover, check_policies
+
+F = TypeVar("F", bound=Callable[..., object])
+
+
+class _Default(enum.Enum):
+    SCHEDULER = enum.auto()
+
+
+_INHERITED: Any = _Default.SCHEDULER
+"""The default of a job's option that the scheduler supplies. None would not do: `time_limit=None` removes the limit."""
+
+
+class SchedulerDecorators(Daemon):
+    """The base class of `Scheduler` that collects its jobs. The constructor of `Scheduler` sets the attributes."""
+
+    group: str
+    policy: LeasePolicy
+    _politics_jobs: dict[str, JobDefinition]
+    _isolation_by_job: Mapping[str, bool] = MappingProxyType({})
+    """The jobs that have their own `isolate_runs`, by lease name. It is replaced, never changed in place."""
+    _politics_timezone: Zone = "UTC"
+    _politics_on_error: str | Retry = "done"
+    _politics_time_limit: float | None = None
+
+    @advising_on_keywords
+    def cron(
+        self,
+        expression: str | Sequence[str],
+        *extra: Never,
+        timezone: Zone = _INHERITED,
+        catch_up: CatchUp = "latest",
+        deadline: Duration | None = None,
+        jitter: Duration = 0.0,
+        on_failover: OnFailover = "rerun",
+        on_error: OnError = _INHERITED,
+        name: str | None = None,
+        time_limit: Duration | None = _INHERITED,
+        isolate_runs: bool | None = None,
+    ) -> Callable[[F], F]:
+        """Return a decorator that runs a function on a cron schedule. It may take the `Term`, and be async.
+
+        `timezone`, `on_error`, `time_limit` and `isolate_runs` default to the scheduler's.
+
+        Args:
+            expression: five fields, six with seconds first, or an alias such as `@daily`. Or a list of them, in which
+                `"@start"` also runs the job once when its group starts.
+            timezone: the time zone of the expression, as a name or a `ZoneInfo`.
+            catch_up: which missed ticks run: `"latest"`, `"all"` (up to 100) or `"skip"` (none).
+            deadline: skip a tick that is later than this (default: no deadline).
+            jitter: delay each tick by up to this long. The delay is a hash of the job and the tick.
+            on_failover: what happens to a tick that a process left unfinished: `"rerun"` or `"skip"`.
+            on_error: what happens to a tick whose job raises. `"done"` moves on. `"retry"` reruns it, preferably in
+                another process, while this one backs off. A `Retry` reruns it a limited number of times.
+            name: the job's name (default: the function's name).
+            time_limit: how long one tick may run (None: no limit). After that, `term.lost` is set and the tick
+                fails. If the job is still running after `grace`, other processes take it over, and `run` exits with
+                status 124 once no other job is running.
+            isolate_runs: whether each tick runs in a new process, which is killed instead.
+
+        Raises:
+            BadPolicy: a setting is invalid, or the name is taken.
+            RuntimeError: the scheduler is running.
+        """
+        if callable(expression):
+            raise BadPolicy(_missing_schedule_message("cron", expression, "'0 3 * * *'"))
+        if extra:
+            raise BadPolicy(
+                f"cron() takes one schedule, but also got {extra[0]!r}. Pass several expressions as a list, "
+                "e.g. cron(['0 3 * * *', '30 15 * * *']), and options as keywords"
+            )
+        if timezone is _INHERITED:
+            timezone = self._politics_timezone
+        schedule = cron_schedule(expression, timezone)
+        return self._politics_add(
+            schedule, catch_up, deadline, jitter, on_failover, on_error, name, time_limit, isolate_runs
+        )
+
+    @advising_on_keywords
+    def every(
+        self,
+        seconds: Duration,
+        *,
+        at_start: bool = False,
+        catch_up: CatchUp = "latest",
+        deadline: Duration | None = None,
+        jitter: Duration = 0.0,
+        on_failover: OnFailover = "rerun",
+        on_error: OnError = _INHERITED,
+        name: str | None = None,
+        time_limit: Duration | None = _INHERITED,
+        isolate_runs: bool | None = None,
+    ) -> Callable[[F], F]:
+        """Return a decorator that runs a function at a fixed interval. The other arguments are as for `cron`.
+
+        Ticks are multiples of the interval since the Unix epoch, so all processes agree on them, even after a restart.
+
+        Args:
+            seconds: the interval, from 0.1 seconds to a year.
+            at_start: also run the job once when its group starts, like `"@start"` in `cron`.
+        """
+        if callable(seconds):
+            raise BadPolicy(_missing_schedule_message("every", seconds, "60"))
+        schedule = Every(seconds, at_start=at_start, timezone=self._politics_timezone)
+        return self._politics_add(
+            schedule, catch_up, deadline, jitter, on_failover, on_error, name, time_limit, isolate_runs
+        )
+
+    def _politics_add(
+        self,
+        schedule: Schedule,
+        catch_up: str,
+        deadline: Duration | None,
+        jitter: Duration,
+        on_failover: str,
+        on_error: str | Retry,
+        name: str | None,
+        time_limit: Duration | None,
+        isolate_runs: bool | None,
+    ) -> Callable[[F], F]:
+        self._politics_prepare_change("Add all jobs before starting it")
+        on_error = self._politics_on_error if on_error is _INHERITED else on_error
+        check_policies(on_failover, on_error, "tick")
+        limit = self._politics_time_limit if time_limit is _INHERITED else check_time_limit(time_limit)
+        options: dict[str, Any] = {
+            "catch_up": catch_up,
+            "rerun": on_failover == "rerun",
+            "deadline": total_seconds(deadline, "deadline"),
+            "jitter": total_seconds(jitter, "jitter"),
+        }
+        make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # validates the settings
+
+        def decorate(work: F) -> F:
+            job = check_name(f"{self.group}/{_job_name(work, name)}")
+            warn_of_enum_names(self.group, name)
+            if job in self._politics_jobs:
+                raise BadPolicy(f"Job {job!r} already exists. Pass a different name=")
+            if isolate_runs is not None:
+                self._isolation_by_job = {**self._isolation_by_job, job: check_isolate_runs(isolate_runs)}
+            self._politics_jobs[job] = (
+                schedule,
+                checked_job(self.group, job, work),
+                options,
+                read_on_error(on_error),
+                limit,
+            )
+            return work
+
+        return decorate
+
+    def _politics_prepare_change(self, fix: str) -> None:
+        """Raise `RuntimeError` if the scheduler is running, unless the application may take it for stopped."""
+        life_cycle = self._politics_life_cycle
+        refusals.end_retries(life_cycle)
+        if not is_running(self):
+            return
+        if not (life_cycle and refusals.may_be_changed(life_cycle)):
+            raise RuntimeError(f"Scheduler {self.group!r} is already running. {fix}")
+        refusals.warn_of_pending_changes(life_cycle)
+
+
+def check_isolate_runs(value: object) -> bool:
+    """Return a value of `isolate_runs`. Raises `BadPolicy` unless it is a bool."""
+    if not isinstance(value, bool):
+        raise BadPolicy(f"isolate_runs must be True or False, not {value!r}")
+    return value
+
+
+def _job_name(work: Callable[..., object], name: str | None) -> str:
+    found = getattr(work, "__name__", "<lambda>") if name is None else name
+    if found == "<lambda>":
+        raise BadPolicy(f"Job {work!r} has no name. Pass name=")
+    if not isinstance(found, str) or not found.strip():
+        raise BadPolicy(f"A job name must be a non-empty string, not {found!r}")
+    return found
+
+
+def _missing_schedule_message(method: str, work: Any, example: str) -> str:
+    name = getattr(work, "__name__", "the function")
+    return f"@{method} on {name} needs a schedule. Use @jobs.{method}({example})"
