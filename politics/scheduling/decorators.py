@@ -17,7 +17,7 @@ from politics.scheduling.job_function import JobDefinition, checked_job
 from politics.worker.attempts import Retry, read_on_error
 from politics.worker.cron.policy import make_rules
 from politics.worker.cron.schedule import Every, Schedule, Zone, cron_schedule
-from politics.worker.options import CatchUp, OnError, OnFailover, check_policies
+from politics.worker.options import CatchUp, OnError, OnFailover, OnOverrun, check_policies
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -51,6 +51,7 @@ class SchedulerDecorators(Daemon):
         catch_up: CatchUp = "latest",
         deadline: Duration | None = None,
         jitter: Duration = 0.0,
+        on_overrun: OnOverrun = "skip",
         on_failover: OnFailover = "rerun",
         on_error: OnError = _INHERITED,
         name: str | None = None,
@@ -68,6 +69,8 @@ class SchedulerDecorators(Daemon):
             catch_up: which missed ticks run: `"latest"`, `"all"` (up to 100) or `"skip"` (none).
             deadline: skip a tick that is later than this (default: no deadline).
             jitter: delay each tick by up to this long. The delay is a hash of the job and the tick.
+            on_overrun: what happens to a tick that is due while the previous one still runs. `"skip"` skips it,
+                whatever `catch_up` says. With `"catch_up"` it counts as missed, and follows `catch_up` and `deadline`.
             on_failover: what happens to a tick that a process left unfinished: `"rerun"` or `"skip"`.
             on_error: what happens to a tick whose job raises. `"done"` moves on. `"retry"` reruns it, preferably in
                 another process, while this one backs off. A `Retry` reruns it a limited number of times.
@@ -92,7 +95,7 @@ class SchedulerDecorators(Daemon):
             timezone = self._politics_timezone
         schedule = cron_schedule(expression, timezone)
         return self._politics_add(
-            schedule, catch_up, deadline, jitter, on_failover, on_error, name, time_limit, isolate_runs
+            schedule, catch_up, deadline, jitter, on_overrun, on_failover, on_error, name, time_limit, isolate_runs
         )
 
     @advising_on_keywords
@@ -104,6 +107,7 @@ class SchedulerDecorators(Daemon):
         catch_up: CatchUp = "latest",
         deadline: Duration | None = None,
         jitter: Duration = 0.0,
+        on_overrun: OnOverrun = "skip",
         on_failover: OnFailover = "rerun",
         on_error: OnError = _INHERITED,
         name: str | None = None,
@@ -122,7 +126,7 @@ class SchedulerDecorators(Daemon):
             raise BadPolicy(_missing_schedule_message("every", seconds, "60"))
         schedule = Every(seconds, at_start=at_start, timezone=self._politics_timezone)
         return self._politics_add(
-            schedule, catch_up, deadline, jitter, on_failover, on_error, name, time_limit, isolate_runs
+            schedule, catch_up, deadline, jitter, on_overrun, on_failover, on_error, name, time_limit, isolate_runs
         )
 
     def _politics_add(
@@ -131,6 +135,7 @@ class SchedulerDecorators(Daemon):
         catch_up: str,
         deadline: Duration | None,
         jitter: Duration,
+        on_overrun: str,
         on_failover: str,
         on_error: str | Retry,
         name: str | None,
@@ -147,6 +152,8 @@ class SchedulerDecorators(Daemon):
             "deadline": total_seconds(deadline, "deadline"),
             "jitter": total_seconds(jitter, "jitter"),
         }
+        if on_overrun != "skip":  # `options` is pickled, and earlier releases reject this key
+            options["on_overrun"] = on_overrun
         make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # validates the settings
 
         def decorate(work: F) -> F:
