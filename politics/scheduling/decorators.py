@@ -1,25 +1,33 @@
 """`SchedulerDecorators`: the methods with which an application registers a `Scheduler`'s jobs."""
 
 import enum
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, Never, TypeVar
+from typing import Any, NamedTuple, Never, TypeAlias, TypeVar, overload
 
 from election import BadPolicy, LeasePolicy
 from election.durations import Duration, total_seconds
 from election.record import check_name
 from election.runtime.enum_names import warn_of_enum_names
 from politics.runtime import refusals
+from politics.runtime.awaitable_results import preload_asyncio
 from politics.runtime.daemon import Daemon, is_running
 from politics.runtime.familiar_names import advising_on_keywords
-from politics.runtime.validation import check_time_limit
-from politics.scheduling.job_function import JobDefinition, checked_job
+from politics.runtime.term_parameter import check_call
+from politics.runtime.validation import check_duration, check_time_limit
+from politics.scheduling.each.source import ScheduleSource
+from politics.scheduling.each.values import ScheduleValue
+from politics.scheduling.job_definition import JobDefinition, checked_entry_job, checked_job
 from politics.worker.attempts import Retry, read_on_error
+from politics.worker.cron.each import SOURCE_KEY, source_job_name
 from politics.worker.cron.policy import make_rules
-from politics.worker.cron.schedule import Every, Schedule, Zone, cron_schedule
+from politics.worker.cron.schedule import Every, Manual, Schedule, Zone, cron_schedule
 from politics.worker.options import CatchUp, OnError, OnFailover, OnOverrun, check_policies
 
 F = TypeVar("F", bound=Callable[..., object])
+_Rows: TypeAlias = Mapping[Any, ScheduleValue]
+
+EACH_ADVICE = "For schedules that change at run time, use @jobs.each(source)"
 
 
 class _Default(enum.Enum):
@@ -30,6 +38,20 @@ _INHERITED: Any = _Default.SCHEDULER
 """The default of a job's option that the scheduler supplies. None would not do: `time_limit=None` removes the limit."""
 
 
+class _Options(NamedTuple):
+    """The keyword arguments that the decorators share, unvalidated."""
+
+    catch_up: str = "latest"
+    deadline: Duration | None = None
+    jitter: Duration = 0.0
+    on_overrun: str = "skip"
+    on_failover: str = "rerun"
+    on_error: str | Retry = _INHERITED
+    name: str | None = None
+    time_limit: Duration | None = _INHERITED
+    isolate_runs: bool | None = None
+
+
 class SchedulerDecorators(Daemon):
     """The base class of `Scheduler` that collects its jobs. The constructor of `Scheduler` sets the attributes."""
 
@@ -38,6 +60,8 @@ class SchedulerDecorators(Daemon):
     _politics_jobs: dict[str, JobDefinition]
     _isolation_by_job: Mapping[str, bool] = MappingProxyType({})
     """The jobs that have their own `isolate_runs`, by lease name. It is replaced, never changed in place."""
+    _politics_sources: Mapping[str, ScheduleSource] = MappingProxyType({})
+    """The uses of `each`, by the lease name of the source's job. It is replaced, never changed in place."""
     _politics_timezone: Zone = "UTC"
     _politics_on_error: str | Retry = "done"
     _politics_time_limit: float | None = None
@@ -94,9 +118,10 @@ class SchedulerDecorators(Daemon):
         if timezone is _INHERITED:
             timezone = self._politics_timezone
         schedule = cron_schedule(expression, timezone)
-        return self._politics_add(
-            schedule, catch_up, deadline, jitter, on_overrun, on_failover, on_error, name, time_limit, isolate_runs
+        options = _Options(
+            catch_up, deadline, jitter, on_overrun, on_failover, on_error, name, time_limit, isolate_runs
         )
+        return self._politics_add(schedule, options)
 
     @advising_on_keywords
     def every(
@@ -125,54 +150,152 @@ class SchedulerDecorators(Daemon):
         if callable(seconds):
             raise BadPolicy(_missing_schedule_message("every", seconds, "60"))
         schedule = Every(seconds, at_start=at_start, timezone=self._politics_timezone)
-        return self._politics_add(
-            schedule, catch_up, deadline, jitter, on_overrun, on_failover, on_error, name, time_limit, isolate_runs
+        options = _Options(
+            catch_up, deadline, jitter, on_overrun, on_failover, on_error, name, time_limit, isolate_runs
         )
+        return self._politics_add(schedule, options)
 
-    def _politics_add(
+    @advising_on_keywords
+    def each(
         self,
-        schedule: Schedule,
-        catch_up: str,
-        deadline: Duration | None,
-        jitter: Duration,
-        on_overrun: str,
-        on_failover: str,
-        on_error: str | Retry,
-        name: str | None,
-        time_limit: Duration | None,
-        isolate_runs: bool | None,
+        source: Callable[[], _Rows | Coroutine[Any, Any, _Rows]],
+        *,
+        refresh: Duration = 10.0,
+        timezone: Zone = _INHERITED,
+        catch_up: CatchUp = "latest",
+        deadline: Duration | None = None,
+        jitter: Duration = 0.0,
+        on_overrun: OnOverrun = "skip",
+        on_failover: OnFailover = "rerun",
+        on_error: OnError = _INHERITED,
+        name: str | None = None,
+        time_limit: Duration | None = _INHERITED,
+        isolate_runs: bool | None = None,
     ) -> Callable[[F], F]:
-        self._politics_prepare_change("Add all jobs before starting it")
-        on_error = self._politics_on_error if on_error is _INHERITED else on_error
-        check_policies(on_failover, on_error, "tick")
-        limit = self._politics_time_limit if time_limit is _INHERITED else check_time_limit(time_limit)
-        options: dict[str, Any] = {
-            "catch_up": catch_up,
-            "rerun": on_failover == "rerun",
-            "deadline": total_seconds(deadline, "deadline"),
-            "jitter": total_seconds(jitter, "jitter"),
-        }
-        if on_overrun != "skip":  # `options` is pickled, and earlier releases reject this key
-            options["on_overrun"] = on_overrun
-        make_rules(self.group, schedule, **options, lease_ttl=self.policy.ttl)  # validates the settings
+        """Return a decorator that runs a function for each row of `source`. The other arguments are as for `cron`.
+
+            @jobs.each(lambda: {customer.id: customer.cron for customer in load_customers()})
+            def send_report(customer_id, term): ...
+
+        The function gets the row's key, and may take the `Term` too. Each row is a job, an *entry*, such as
+        `shop/send_report/7`. A scheduler has at most 2,000 entries. `status`, `history`, `pause` and `resume` of
+        `shop/send_report` apply to all of its entries.
+
+        Args:
+            source: returns the current schedules by key, and may be async. A key is a str, an int or a UUID. A schedule
+                is a cron expression or a list of them, an interval such as `"5m"`, None to run only when triggered, or
+                `(schedule, timezone)`. If it raises or hangs, its last answer stays in force.
+            refresh: how often every process calls `source`.
+            timezone: the time zone of a schedule that names none.
+            jitter: as for `cron`, but at most half of the gap to the entry's next tick.
+        """
+        try:
+            check_call(source)
+        except TypeError as exc:
+            raise BadPolicy(f"each() takes a function without arguments that returns the schedules: {exc}") from exc
+        preload_asyncio(source)
+        refresh_seconds = check_duration("refresh", refresh)
+        zone = self._politics_timezone if timezone is _INHERITED else timezone
+        schedule = Manual(zone)  # each entry replaces it
+        options = _Options(
+            catch_up, deadline, jitter, on_overrun, on_failover, on_error, name, time_limit, isolate_runs
+        )
+        settings = self._politics_check_options(schedule, options)
 
         def decorate(work: F) -> F:
-            job = check_name(f"{self.group}/{_job_name(work, name)}")
-            warn_of_enum_names(self.group, name)
-            if job in self._politics_jobs:
-                raise BadPolicy(f"Job {job!r} already exists. Pass a different name=")
-            if isolate_runs is not None:
-                self._isolation_by_job = {**self._isolation_by_job, job: check_isolate_runs(isolate_runs)}
-            self._politics_jobs[job] = (
-                schedule,
-                checked_job(self.group, job, work),
-                options,
-                read_on_error(on_error),
-                limit,
-            )
+            job = self._politics_choose_name(work, name)
+            source_job = check_name(source_job_name(job))
+            for other in self._politics_jobs:
+                _check_not_an_entry(other, job)
+            entry_job = (schedule, checked_entry_job(self.group, job, work), *settings)
+            self._politics_set_isolation(job, isolate_runs)
+            # The source's job is an ordinary manual job. Only its orders matter.
+            source_options = _Options(on_error="done", time_limit=None, isolate_runs=False)
+            self._politics_add(schedule, source_options._replace(name=f"{_job_name(work, name)}/{SOURCE_KEY}"))(_idle)
+            added = ScheduleSource(job, source, refresh_seconds, zone, entry_job)
+            self._politics_sources = {**self._politics_sources, source_job: added}
             return work
 
         return decorate
+
+    @overload
+    def manual(self, function: F, /) -> F: ...
+    @overload
+    def manual(
+        self,
+        /,
+        *,
+        on_failover: OnFailover = ...,
+        on_error: OnError = ...,
+        name: str | None = ...,
+        time_limit: Duration | None = ...,
+        isolate_runs: bool | None = ...,
+    ) -> Callable[[F], F]: ...
+    @advising_on_keywords
+    def manual(
+        self,
+        function: F | None = None,
+        /,
+        *,
+        on_failover: OnFailover = "rerun",
+        on_error: OnError = _INHERITED,
+        name: str | None = None,
+        time_limit: Duration | None = _INHERITED,
+        isolate_runs: bool | None = None,
+    ) -> F | Callable[[F], F]:
+        """Decorate a job that runs only when it is triggered. Options go in parentheses, and are as for `cron`."""
+        options = _Options(
+            on_failover=on_failover, on_error=on_error, name=name, time_limit=time_limit, isolate_runs=isolate_runs
+        )
+        decorate: Callable[[F], F] = self._politics_add(Manual(self._politics_timezone), options)
+        if function is None:
+            return decorate
+        return decorate(function)
+
+    def _politics_add(self, schedule: Schedule, options: _Options) -> Callable[[F], F]:
+        """Return the decorator that registers a fixed job."""
+        settings = self._politics_check_options(schedule, options)
+
+        def decorate(work: F) -> F:
+            job = self._politics_choose_name(work, options.name)
+            self._politics_set_isolation(job, options.isolate_runs)
+            self._politics_jobs[job] = (schedule, checked_job(self.group, job, work), *settings)
+            return work
+
+        return decorate
+
+    def _politics_check_options(
+        self, schedule: Schedule, options: _Options
+    ) -> tuple[dict[str, Any], bool | Retry, float | None]:
+        """Validate a decorator's options, and return the last three values of a `JobDefinition`."""
+        self._politics_prepare_change(f"Add all jobs before starting it. {EACH_ADVICE}")
+        on_error = self._politics_on_error if options.on_error is _INHERITED else options.on_error
+        check_policies(options.on_failover, on_error, "tick")
+        limit = self._politics_time_limit if options.time_limit is _INHERITED else check_time_limit(options.time_limit)
+        rule_options: dict[str, Any] = {
+            "catch_up": options.catch_up,
+            "rerun": options.on_failover == "rerun",
+            "deadline": total_seconds(options.deadline, "deadline"),
+            "jitter": total_seconds(options.jitter, "jitter"),
+        }
+        if options.on_overrun != "skip":  # these are pickled, and earlier releases reject this key
+            rule_options["on_overrun"] = options.on_overrun
+        make_rules(self.group, schedule, **rule_options, lease_ttl=self.policy.ttl)  # validates them
+        return rule_options, read_on_error(on_error), limit
+
+    def _politics_choose_name(self, work: Callable[..., object], name: str | None) -> str:
+        """Return the lease name of a new job. Raises `BadPolicy` if it is invalid or taken."""
+        job = check_name(f"{self.group}/{_job_name(work, name)}")
+        warn_of_enum_names(self.group, name)
+        if job in self._politics_jobs or source_job_name(job) in self._politics_sources:
+            raise BadPolicy(f"Job {job!r} already exists. Pass a different name=")
+        for source in self._politics_sources.values():
+            _check_not_an_entry(job, source.name)
+        return job
+
+    def _politics_set_isolation(self, job: str, isolate_runs: bool | None) -> None:
+        if isolate_runs is not None:
+            self._isolation_by_job = {**self._isolation_by_job, job: check_isolate_runs(isolate_runs)}
 
     def _politics_prepare_change(self, fix: str) -> None:
         """Raise `RuntimeError` if the scheduler is running, unless the application may take it for stopped."""
@@ -201,6 +324,15 @@ def _job_name(work: Callable[..., object], name: str | None) -> str:
     return found
 
 
+def _check_not_an_entry(job: str, each: str) -> None:
+    if job.startswith(f"{each}/"):
+        raise BadPolicy(f"Job {job!r} is named like the entries of {each!r}. Pass a different name= to one of them")
+
+
+def _idle() -> None:
+    """Do nothing: this is the function of a source's job."""
+
+
 def _missing_schedule_message(method: str, work: Any, example: str) -> str:
     name = getattr(work, "__name__", "the function")
-    return f"@{method} on {name} needs a schedule. Use @jobs.{method}({example})"
+    return f"@{method} on {name} needs a schedule. Use @jobs.{method}({example}). {EACH_ADVICE}"

@@ -1,0 +1,130 @@
+"""`EntryWatch`: the `JobWatch` of one entry. It applies the rules of `versions.py`, and the pause of all entries."""
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from election.record import PAUSED, Record, is_retired
+from election.rules import View
+from politics.scheduling.each.versions import Versions
+from politics.scheduling.job_watch import JobWatch, ScheduledJob, WatchSettings
+from politics.worker.agenda import RESUMED, Assignment
+from politics.worker.cron.schedule import Manual, Schedule
+
+LASTING_DISPUTE_MS = 60_000
+"""A dispute that returns after this long is not explained by an edit that reaches the processes at different times."""
+
+
+class EntryWatch(JobWatch):
+    """This process's state for one entry.
+
+    Args:
+        job: the entry's job, with its first schedule.
+        settings: as for the scheduler's other jobs.
+        learned_ms: when the source returned that schedule.
+        source_orders: returns the orders (operator commands) of the source's job.
+    """
+
+    goes_last = True
+
+    def __init__(
+        self,
+        job: ScheduledJob,
+        settings: WatchSettings,
+        learned_ms: int,
+        source_orders: Callable[[], Mapping[str, Any]],
+    ) -> None:
+        super().__init__(job, settings)
+        self.is_disputed = False
+        """Whether this process stands by until its source has answered again."""
+        self._is_removed = False
+        self._versions = Versions.first(job.rules.schedule, learned_ms)
+        self._source_orders = source_orders
+        self._report_dispute_ms: float | None = None
+        """From when on `overrule` reports a dispute about the current schedule. None before the first dispute."""
+        self.agenda.start_waiting()
+
+    @property
+    def schedule(self) -> Schedule:
+        """The schedule in the source's last answer."""
+        return self._versions.current
+
+    def edit(self, schedule: Schedule, learned_ms: int) -> None:
+        """Follow a new schedule from `learned_ms` on."""
+        self.job = replace(self.job, rules=replace(self.job.rules, schedule=schedule))
+        self._is_removed = False
+        self._report_dispute_ms = None
+        self._learn(schedule, learned_ms)
+
+    def remove(self, learned_ms: int) -> None:
+        """Start no further run, unless `edit` brings the entry back."""
+        self._is_removed = True
+        self._learn(Manual(), learned_ms)
+
+    def overrule(self, learned_ms: int) -> bool:
+        """End a dispute, because the source has confirmed our schedule. Return True, once, if it keeps returning."""
+        self._learn(self.schedule, learned_ms)
+        if self._report_dispute_ms is None:
+            self._report_dispute_ms = learned_ms + LASTING_DISPUTE_MS
+        if learned_ms < self._report_dispute_ms:
+            return False
+        self._report_dispute_ms = math.inf
+        return True
+
+    def _learn(self, schedule: Schedule, learned_ms: int) -> None:
+        self._versions = self._versions.after_learning(schedule, learned_ms)
+        self.is_disputed = False
+        self.changed = True  # so that the lease is read
+
+    def record_if_failing(self) -> Record | None:
+        """Return the last known record if the last attempt has failed and the entry is not paused. Thread-safe."""
+        tick = self.agenda.last_tick
+        record = self.candidate.view.record
+        if tick and tick.failures.count and record and not record.orders.get(PAUSED):
+            return record
+        return None
+
+    def _view_for_agenda(self, view: View) -> View:
+        """Add the source's pause. An absence counts as a pause too, which drops a rerun or retry that was waiting."""
+        if view.record is None:
+            return view
+        orders = view.record.orders
+        source_orders = self._source_orders()
+        pause_ends = [orders.get(RESUMED), source_orders.get(RESUMED)]
+        if is_retired(view.record) and self._versions.unrecorded:
+            pause_ends.append(self._versions.unrecorded[-1].since)
+        pause = {
+            PAUSED: orders.get(PAUSED) or source_orders.get(PAUSED),
+            RESUMED: max((end for end in pause_ends if type(end) is int), default=0),
+        }
+        return replace(view, record=replace(view.record, orders={**orders, **pause}))
+
+    def _assign(self, view: View) -> Assignment:
+        # 1. Compare the record with our versions.
+        known = self.agenda.last_tick
+        retired = view.record is not None and is_retired(view.record)
+        self._versions = self._versions.after_reading(known, is_retired=retired)
+        self.is_disputed = self._versions.is_disputed(known, is_retired=retired)
+
+        # 2. Decide what is due, as for any job.
+        self.rules = replace(self.job.rules, schedule=self._versions.to_follow(known, is_retired=retired))
+        self.agenda.change_rules(self.rules)
+        assignment = super()._assign(view)
+
+        # 3. Stand by, or make sure that the record gets our schedule.
+        if self._stands_by:
+            return replace(assignment, run=False, needs_write=False)
+        if self._versions.disagrees(known, is_retired=retired):
+            return replace(assignment, needs_write=True)
+        return assignment
+
+    @property
+    def _stands_by(self) -> bool:
+        return self.is_disputed or self._is_removed
+
+    def schedule_next_read(self, free: bool, now: float, min_wait: float) -> None:
+        """While this process stands by, only a change of the record or a new answer leads to a read."""
+        super().schedule_next_read(free, now, min_wait)
+        if self._stands_by:
+            self.due = math.inf

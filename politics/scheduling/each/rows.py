@@ -1,0 +1,107 @@
+"""Turns the rows that a source has returned into entries, and limits their number. No I/O."""
+
+import heapq
+import uuid
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from election import BadPolicy
+from election.record import check_name, shorten_name
+from politics.scheduling.each.values import parse_schedule
+from politics.worker.cron.each import SOURCE_KEY
+from politics.worker.cron.schedule import Manual, Schedule, Zone
+
+MAX_ENTRIES = 2000
+"""For all the sources of a scheduler together. That many UUIDs fit into the store's list of jobs."""
+
+
+class Entry(NamedTuple):
+    """One row of a source. If its value is invalid, it has an `error`, and runs only when it is triggered."""
+
+    key: object
+    value_repr: str
+    """Shows whether the row has changed. The value itself may be a list that the application changes in place."""
+    schedule: Schedule
+    error: str = ""
+
+
+class Entries(NamedTuple):
+    """What one call of a source has returned."""
+
+    by_name: dict[str, Entry]
+    """The entries by lease name, lowest key first. There are at most `MAX_ENTRIES`."""
+    total: int
+    """How many entries there would be without that limit."""
+    errors: list[str]
+    """What is wrong with the invalid rows."""
+
+
+def parse_rows(job: str, rows: object, zone: Zone, previous: Mapping[str, Entry]) -> Entries:
+    """Return the entries of `job`. A row that has not changed keeps its `previous` entry, and is not parsed again.
+
+    Raises:
+        BadPolicy: `rows` is not a mapping.
+    """
+    if not isinstance(rows, Mapping):
+        raise BadPolicy(f"The source must return a dictionary of schedules by key, not {type(rows).__name__}")
+
+    # 1. Name the rows.
+    named: dict[str, tuple[object, object]] = {}
+    errors = []
+    for key, value in list(rows.items()):  # a copy, because another thread of the application may change `rows`
+        try:
+            name = entry_name(job, key)
+        except BadPolicy as exc:
+            errors.append(f"invalid key {key!r}: {exc}")
+            continue
+        if name in named:
+            other_key, _ = named[name]
+            errors.append(f"key {key!r} is left out, because {other_key!r} has the same name. Use one type of key")
+        else:
+            named[name] = (key, value)
+
+    # 2. Parse those with the lowest keys, on which all processes agree. Shorter names first puts numbers in order.
+    by_name = {}
+    for name in heapq.nsmallest(MAX_ENTRIES, named, key=lambda name: (len(name), name)):
+        key, value = named[name]
+        entry = previous.get(name)
+        if entry is None or entry.value_repr != repr(value):
+            entry = _parse_row(key, value, zone)
+        by_name[name] = entry
+        if entry.error:
+            errors.append(entry.error)
+    return Entries(by_name, len(named), errors)
+
+
+def _parse_row(key: object, value: object, zone: Zone) -> Entry:
+    try:
+        return Entry(key, repr(value), parse_schedule(value, zone))
+    except Exception as exc:  # noqa: BLE001 - whatever one row holds, the others must run
+        return Entry(key, repr(value), Manual(zone), f"invalid entry {key}, which runs only when triggered: {exc}")
+
+
+def entry_name(job: str, key: object) -> str:
+    """Return the lease name of an entry. Raises `BadPolicy` if the key is invalid."""
+    if isinstance(key, bool) or not isinstance(key, str | int | uuid.UUID):
+        raise BadPolicy("A key must be a str, an int or a UUID")
+    name = shorten_name(f"{job}/{key}")
+    if name.endswith(f"/{SOURCE_KEY}"):
+        raise BadPolicy(f"{SOURCE_KEY} is reserved")
+    if not name.startswith(f"{job}/"):
+        raise BadPolicy(f"It is too long for the name {job!r}. Pass a shorter name= to each()")
+    return check_name(name)
+
+
+def limit_per_source(totals: Iterable[int]) -> int:
+    """Return how many entries each source may have, so that together they have at most `MAX_ENTRIES`.
+
+    Only the largest sources are cut, so one that keeps growing does not displace a small one.
+    """
+    remaining = sorted(totals)
+    room = MAX_ENTRIES
+    while remaining:
+        equal_share = room // len(remaining)
+        if remaining[0] > equal_share:
+            return equal_share
+        room -= remaining.pop(0)
+    return MAX_ENTRIES

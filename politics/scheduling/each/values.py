@@ -1,0 +1,79 @@
+"""Parses the schedule in one row of a source. Also has the public `next_ticks`, which accepts the same values."""
+
+import itertools
+import re
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Any, TypeAlias
+
+from election import BadPolicy
+from politics.worker.agenda import tick_ms
+from politics.worker.cron.schedule import NEVER_MS, Every, Manual, Schedule, Zone, cron_schedule, to_datetime
+from politics.worker.history.runs import to_unix_ms
+
+Timing: TypeAlias = str | Sequence[str] | float | timedelta | None
+ScheduleValue: TypeAlias = Timing | tuple[Timing, Zone | None]
+
+_INTERVAL = re.compile(r"(?:[\d.]+[dhms] *)+")
+"""Such as "5m". A bare "5" is not one: it is more likely an unfinished cron expression than every five seconds."""
+_CRON_FIELDS = 5
+
+
+def next_ticks(
+    schedule: ScheduleValue, count: int = 5, *, timezone: Zone = "UTC", after: datetime | None = None
+) -> list[datetime]:
+    """Validate a schedule as `Scheduler.each` does, and return its next `count` ticks in its time zone. Does no I/O.
+
+        next_ticks(("0 9 * * MON", "Europe/Berlin"), 3)
+
+    Args:
+        schedule: a value that a source may return. None has no ticks.
+        count: how many ticks to return.
+        timezone: the zone of a schedule that names none.
+        after: return only ticks that are later than this (default: now). It must have a time zone.
+
+    Raises:
+        BadPolicy: an argument is invalid. The message says how to correct it.
+    """
+    if type(count) is not int or count < 0:
+        raise BadPolicy(f"count must be a number of ticks, not {count!r}. Pass a time zone as timezone=")
+    if after is None:
+        after_ms = tick_ms()
+    elif isinstance(after, datetime) and after.utcoffset() is not None:
+        after_ms = to_unix_ms(after)
+    else:
+        raise BadPolicy(f"after must be a datetime with a time zone, not {after!r}")
+    parsed = parse_schedule(schedule, timezone)
+    ticks = itertools.takewhile(lambda tick: tick < NEVER_MS, parsed.after(after_ms))
+    return [to_datetime(tick).astimezone(parsed.zone) for tick in itertools.islice(ticks, count)]
+
+
+def parse_schedule(value: Any, default_zone: Zone) -> Schedule:
+    """Return the schedule of a row's value. Raises `BadPolicy` if it is invalid."""
+    timing, zone = _split_zone(value)
+    zone = zone or default_zone
+    if timing is None:
+        return Manual(zone)
+    is_interval_text = isinstance(timing, str) and _INTERVAL.fullmatch(timing.strip())
+    if is_interval_text or not isinstance(timing, str | list):
+        return Every(timing, timezone=zone)
+    try:
+        return cron_schedule(timing, zone)
+    except BadPolicy:
+        raise
+    except ValueError as exc:  # cronsim passes any digit to `int`, even a superscript
+        raise BadPolicy(f"schedule {timing!r} is not a valid cron expression") from exc
+
+
+def _split_zone(value: object) -> tuple[Any, Zone | None]:
+    """Return a value's timing, and its time zone if it has one."""
+    if not isinstance(value, tuple):
+        return value, None
+    if len(value) != 2 or _looks_like_cron(value[1]):
+        raise BadPolicy(f"A tuple must be (schedule, timezone), not {value!r}. Put several expressions in a list")
+    timing, zone = value
+    return timing, zone
+
+
+def _looks_like_cron(value: object) -> bool:
+    return isinstance(value, str) and (value.startswith("@") or len(value.split()) >= _CRON_FIELDS)

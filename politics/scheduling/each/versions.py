@@ -1,0 +1,80 @@
+"""Decides which schedule an entry follows, although processes see an edit at different times. Pure.
+
+The record holds no schedule, only the next tick of whoever wrote it. So a process *agrees* with the record if its own
+schedule has that next tick, and the record is not retired. If they disagree, one of the two is out of date:
+
+- A process that has learned a version since it last agreed assumes that the record is. It writes its schedule.
+- Any other process assumes that it is itself. The entry is *disputed*, and the process stands by until its source has
+  answered again. Otherwise a process that has lost its database would run old and deleted schedules.
+
+Each version counts from when this process learned it, so an edit fires no past tick. None of this decides who runs a
+tick, or whether it runs twice: the lease and the recorded tick do, as for any job.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Self
+
+from politics.worker.cron.schedule import Manual, Prefixed, Schedule
+from politics.worker.cron.state import Tick
+from politics.worker.cron.timeline import ScheduleVersion, Timeline
+
+
+@dataclass(frozen=True, slots=True)
+class Versions:
+    """What one process knows of one entry's schedule.
+
+    Args:
+        current: the schedule in the source's last answer.
+        unrecorded: the versions that the record has yet to catch up with, ending with `current`. Usually none.
+    """
+
+    current: Schedule
+    unrecorded: tuple[ScheduleVersion, ...]
+
+    @classmethod
+    def first(cls, schedule: Schedule, learned_ms: int) -> Self:
+        """Return the versions of an entry that is new to this process."""
+        return cls(schedule, (ScheduleVersion(learned_ms, schedule),))
+
+    def after_learning(self, schedule: Schedule, learned_ms: int) -> Self:
+        """Follow `schedule` from `learned_ms` on, whatever the record says."""
+        earlier = self.unrecorded or (ScheduleVersion(0, self.current),)
+        return replace(self, current=schedule, unrecorded=(*earlier, ScheduleVersion(learned_ms, schedule)))
+
+    def after_reading(self, known: Tick | None, *, is_retired: bool) -> Self:
+        """Forget the versions once the record agrees, and no tick from before the last edit is left to run."""
+        if not self.unrecorded or known is None or self.disagrees(known, is_retired=is_retired):
+            return self
+        if known.following is not None and known.following > self.unrecorded[-1].since:
+            return replace(self, unrecorded=())
+        return self
+
+    def disagrees(self, known: Tick | None, *, is_retired: bool) -> bool:
+        """Return whether the record is retired, or its last tick `known` was written under another schedule."""
+        return is_retired or (known is not None and not _has_next_tick_of(known, self.current))
+
+    def is_disputed(self, known: Tick | None, *, is_retired: bool) -> bool:
+        """Return whether another process may have a newer answer, so that this one must stand by."""
+        return not self.unrecorded and self.disagrees(known, is_retired=is_retired)
+
+    def to_follow(self, known: Tick | None, *, is_retired: bool) -> Schedule:
+        """Return the schedule that says which ticks come after `known`."""
+        if not self.unrecorded:
+            return self.current
+        latest = self.unrecorded[-1]
+        if is_retired:  # the entry has no ticks during its absence
+            return Timeline([ScheduleVersion(0, Manual()), latest])
+        if known is None or known.following is None:  # the entry is new
+            return Timeline(self.unrecorded)
+        # Continue from the version under which `known` was written.
+        for index, version in enumerate(self.unrecorded):
+            timeline = Timeline(self.unrecorded[index:])
+            if _has_next_tick_of(known, version.schedule) or _has_next_tick_of(known, timeline):
+                return timeline
+        # This process has never seen that version, so it knows only one tick of it.
+        unseen = ScheduleVersion(0, Prefixed(known.following, Manual()))
+        return Timeline([unseen, latest])
+
+
+def _has_next_tick_of(known: Tick, schedule: Schedule) -> bool:
+    return known.following == next(schedule.after(known.passed), None)
