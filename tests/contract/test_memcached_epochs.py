@@ -9,6 +9,7 @@ import pytest
 from election import Candidate, LeasePolicy, LeaseTerm, Register, StoreUnavailable, look
 from election.record import Record, State
 from election.register import Swap
+from election.testing import FakeClock
 from tests.support.registers import client, permanent_error
 from tests.support.servers.memcached import VERSIONS, Memcached
 from tests.support.servers.memcached_proxy import MemcachedProxy
@@ -38,9 +39,26 @@ def test_swap_on_a_reused_cas_id_fails_and_reads_as_vacant(own_memcached: Memcac
             found = look(register, "a")
             assert found
             assert (found.state, found.forgotten, found.note) == (State.VACANT, True, {"slot": 7})
-            assert found.key == ("old", 1, 2)
+            assert found.fence == 1
         assert other.swap("a", held_record("new", 2), new) is None
         assert proxied.swap("a", held_record("old", 3), old) is None
+
+
+def test_stray_copy_of_a_record_does_not_continue_the_wait_for_it(own_memcached: Memcached) -> None:
+    """`politics resign` writes such a copy. Here it replaces the record of a leader from after the restart."""
+    clock = FakeClock()
+    with MemcachedProxy(own_memcached) as proxy, client(proxy.url) as proxied, client(own_memcached.url) as other:
+        old = proxied.swap("a", held_record("old"), None)
+        with client(proxy.url) as observed:
+            observer = Candidate(observed, "a", LeasePolicy(1), clock=clock)
+            assert observer.attempt() is None
+            clock.advance(60)
+            own_memcached.restart()
+            assert other.swap("a", held_record("new"), None)
+            with pytest.raises(StoreUnavailable, match="restarted"):
+                proxied.swap("a", held_record("old"), old)
+            assert observer.attempt() is None
+            assert observer.view.is_vacant
 
 
 def test_leader_overwrites_a_stray_write_and_keeps_its_fencing_token(own_memcached: Memcached) -> None:

@@ -214,7 +214,7 @@ class Socket:
 _lose = RestartingStore.lose
 
 
-def trusts_stray_writes(name: str, data: bytes, flags: int, epoch: str) -> bytes:
+def trusts_stray_writes(name: str, data: bytes, flags: int, version: object) -> bytes:
     return data
 
 
