@@ -87,8 +87,8 @@ def test_release_is_missing_and_names_resign(lock):
         lock.release()
 
 
-def test_blocking_argument_names_the_timeout(lock):
-    with pytest.raises(TypeError, match="timeout=0"):
+def test_blocking_argument_names_both_ways_to_try_once(lock):
+    with pytest.raises(TypeError, match=r"try_acquire.*timeout=0"):
         lock.acquire(blocking=False)
     with pytest.raises(BadPolicy, match="timeout=0"):
         lock.acquire(False)
@@ -98,3 +98,11 @@ def test_blocking_argument_names_the_timeout(lock):
 def test_bare_decorator_asks_for_a_name():
     with pytest.raises(BadPolicy, match=r"@exclusive\('transfer'\)"):
         exclusive(transfer)
+
+
+def test_function_that_computes_the_name_is_pointed_to_a_with_block():
+    with pytest.raises(BadPolicy, match="with Lock"):
+        exclusive(rows)
+    with pytest.raises(BadPolicy, match="with Lock") as raised:
+        exclusive(lambda customer: f"customer-{customer}")
+    assert "@exclusive(" not in str(raised.value)
