@@ -15,6 +15,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from election import Candidate
 from politics import LeadershipLost, Lock, NotElected, Registry, Scheduler, StaleFence, Term, run_history
 from politics.integrations.asgi import leading
 from politics.testing import FakeTerm, Rehearsal
@@ -242,6 +243,15 @@ class TestLocks:
         holder.resign()
         assert "reserved" in page.reserve("apple")
 
+    def test_strict_wait_ends_at_the_timeout_after_a_restart(self, test: Rehearsal) -> None:
+        page = recipe("locks", "Limit the wait")
+        test.store.restart()
+        started = test.clock.now()
+        assert "busy" in page.reserve("apple")
+        assert test.clock.now() - started == pytest.approx(5, abs=0.5)
+        test.clock.advance(6)
+        assert "reserved" in page.reserve("apple")
+
     def test_work_is_skipped_only_while_the_lock_is_held(self, test: Rehearsal) -> None:
         page = recipe("locks", "Skip the work if the lock is held")
         page.warehouse = Mock()
@@ -260,10 +270,8 @@ class TestLocks:
         page = recipe("locks", "Skip the work if the lock is held")
         page.warehouse = Mock()
         if cause == "dead holder":
-            Lock("stock").acquire()
-            test.store.cut()
+            Candidate(test.store.link(), "stock", renew_with=lambda *_: None).campaign()  # as in another process
             test.clock.advance(60)
-            test.store.heal()
         else:
             test.store.restart()
         started = test.clock.now()
