@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import copy
 import io
+import pickle
 import socket
 import threading
 from collections import Counter
@@ -319,3 +321,18 @@ def test_burst_of_first_requests_builds_one_inner_transport(shop, monkeypatch):
     with httpx.Client(transport=Transport(shop.consumer)) as client, ThreadPoolExecutor(4) as threads:
         assert set(threads.map(get, [client] * 4)) == {200}
     assert len(built) == 1
+
+
+@pytest.mark.parametrize(
+    "duplicate", [copy.deepcopy, lambda it: pickle.loads(pickle.dumps(it))], ids=["copy", "pickle"]
+)
+def test_unused_httpx_transport_can_be_duplicated(shop, duplicate):
+    async def get_async():
+        async with httpx.AsyncClient(transport=duplicate(AsyncTransport(shop.consumer))) as client:
+            await client.get(API)
+
+    provider = shop.provider()
+    with httpx.Client(transport=duplicate(Transport(shop.consumer))) as client:
+        client.get(API)
+    asyncio.run(get_async())
+    assert len(provider.received) == 2
