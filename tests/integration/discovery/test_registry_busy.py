@@ -139,6 +139,24 @@ def test_calls_at_two_slow_providers_evict_only_one_and_wait_for_the_other(stack
     assert decisions.count(True) == 1
 
 
+def test_evicted_providers_are_probed_only_when_a_slow_one_is_the_last(monkeypatch, registry):
+    for name in "abc":
+        registry().register("Name", lambda name=name: name, name, shared=True)
+    client = registry(heartbeat=DEADLINE)  # so that no eviction ends by itself
+    proxies = proxies_by_name(client, 3)
+    a, b, c = (address_of(proxies[name]) for name in "abc")
+    finder = client._finder
+    wanted = proxies["a"]._wanted
+    probes = Mock(wraps=finder.rechecker._start_probe)
+    monkeypatch.setattr(finder.rechecker, "_start_probe", probes)
+    finder.lost(a)
+    assert finder._leave(b, wanted, tried=set())
+    probes.assert_not_called()
+    finder.lost(b)
+    assert not finder._leave(c, wanted, tried={b})
+    until(lambda: len(client.providers()) == 3)
+
+
 @pytest.mark.parametrize("names", ["a", "ab"])
 @pytest.mark.parametrize("impatient", ["call", "probe"])
 def test_short_timeout_evicts_an_answering_provider_unless_it_is_the_last(

@@ -46,7 +46,9 @@ def test_access_list_is_checked_on_connect(rules: str, admitted: bool) -> None:
         if admitted:
             assert client.proxy(address).echo(1) == 1
         else:
-            assert "access list" in refused(client, address)
+            message = refused(client, address)
+            assert "access list" in message
+            assert "overloaded" in message  # a server with too many connections closes new ones in the same way
 
 
 def test_tls_authenticates_the_server(certificates: Path) -> None:
