@@ -3,6 +3,7 @@
 # what to do about each alert. Scrape with `honor_labels: true` if your targets have a label named `group`.
 # If one Prometheus scrapes several environments with the same group names, add your own label to each `by (...)` and
 # `on (...)`, or their stores will count as a split brain.
+# The entries of a `Scheduler.each` have no series. The group `NAME/_source` reports their failures, from a tenth on.
 # Test with: promtool test rules tests/alerts.yaml
 groups:
   - name: politics
@@ -57,8 +58,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
+            {{ $each := reReplaceAll "/_source$" "" $labels.group }}{{ if ne $each $labels.group -}}
+            {{ $each }}: at least a tenth of its entries fail.
+            Run `politics status {{ $each }}` for the errors, and `politics pause {{ $each }}` until they are fixed.
+            {{- else -}}
             {{ $labels.group }}: the job keeps failing.
             Run `politics status` for the error, and `politics pause {{ $labels.group }}` until it is fixed.
+            {{- end }}
       - alert: PoliticsWorkHangs
         expr: max by (group) (politics_problem{reason=~"overdue|hanging"})
         for: 5m
@@ -84,9 +90,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
+            {{ $each := reReplaceAll "/_source$" "" $labels.group }}{{ if ne $each $labels.group -}}
+            {{ $each }}: at least a tenth of its entries have failed.
+            Fix the cause, and run the repair commands that `politics status {{ $each }}` shows.
+            {{- else -}}
             {{ $labels.group }}: a run has failed, hung or been skipped, and none has succeeded since.
             Find its tick with `politics history {{ $labels.group }}`, fix the cause,
             and run `politics trigger {{ $labels.group }} --tick TICK`. If the job has no schedule, omit --tick.
+            {{- end }}
       - alert: PoliticsNeverDone
         # A job that has never worked is unlikely to recover, so it gets less time.
         expr: |
@@ -97,9 +108,23 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
+            {{ $each := reReplaceAll "/_source$" "" $labels.group }}{{ if ne $each $labels.group -}}
+            {{ $each }}: at least a tenth of its entries have failed.
+            Fix the cause, and run the repair commands that `politics status {{ $each }}` shows.
+            {{- else -}}
             {{ $labels.group }}: the job has failed, and no success is recorded.
             Find its tick with `politics history {{ $labels.group }}`, fix the cause,
             and run `politics trigger {{ $labels.group }} --tick TICK`. If the job has no schedule, omit --tick.
+            {{- end }}
+      - alert: PoliticsSourceBroken
+        # The last schedules that were read stay in force, so this can wait for the morning.
+        expr: max by (group, instance) (politics_problem{reason="source"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ reReplaceAll "/_source$" "" $labels.group }}: its source fails, hangs or has too many entries in
+            {{ $labels.instance }}, so edits of the schedules may not apply. See that worker's log.
       - alert: PoliticsGroupLabelClash
         # Prometheus renames the workers' `group` to `exported_group` if the target has that label too. One healthy job
         # then hides all others from the rules above. The second line exempts series that are relabelled back.

@@ -167,6 +167,48 @@ tests:
                 Find its tick with `politics history mailer`, fix the cause,
                 and run `politics trigger mailer --tick TICK`. If the job has no schedule, omit --tick.
 
+  - name: many entries of shop/report keep failing; those of shop/digest have failed once
+    interval: 1m
+    input_series:
+      - {series: 'politics_problem{group="shop/report/_source", reason="failing", instance="a"}', values: "1x10 stale"}
+      - {series: 'politics_problem{group="shop/digest/_source", reason="failed", instance="a"}', values: "1x130"}
+      - {series: 'politics_last_success_timestamp_seconds{group="shop/digest/_source", instance="a"}', values: "0x130"}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: PoliticsWorkFails
+        exp_alerts:
+          - exp_labels: {group: shop/report/_source, severity: critical}
+            exp_annotations:
+              summary: >-
+                shop/report: at least a tenth of its entries fail.
+                Run `politics status shop/report` for the errors, and `politics pause shop/report` until they are fixed.
+      - eval_time: 61m
+        alertname: PoliticsNeverDone
+        exp_alerts: &digest
+          - exp_labels: {group: shop/digest/_source, severity: critical}
+            exp_annotations:
+              summary: >-
+                shop/digest: at least a tenth of its entries have failed.
+                Fix the cause, and run the repair commands that `politics status shop/digest` shows.
+      - {eval_time: 121m, alertname: PoliticsNothingDone, exp_alerts: *digest}
+
+  - name: one worker cannot read the source of shop/report for hours; the other's has a blip
+    interval: 1m
+    input_series:
+      - {series: 'politics_problem{group="shop/report/_source", reason="source", instance="a"}', values: "1x130"}
+      - {series: 'politics_problem{group="shop/report/_source", reason="source", instance="b"}', values: "_x5 1x2 stale"}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: PoliticsSourceBroken
+        exp_alerts:
+          - exp_labels: {group: shop/report/_source, instance: a, severity: warning}
+            exp_annotations:
+              summary: >-
+                shop/report: its source fails, hangs or has too many entries in a, so edits of the schedules may not
+                apply. See that worker's log.
+      - {eval_time: 125m, alertname: PoliticsNothingDone}
+      - {eval_time: 125m, alertname: PoliticsNeverDone}
+
   - name: the targets of two scrape jobs have a label `group`, and one of them restores the workers' own
     interval: 1m
     input_series:

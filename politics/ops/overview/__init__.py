@@ -2,5 +2,5 @@
 
 Start reading at `row`: a `Row` is a group's `LeaseStatus` and its processes, and `politics.health` judges it. `groups`
 polls the store for rows. `timeline` remembers successive rows for the dashboard, and the other modules render them.
-`add_ons` loads the readers for shards, buckets and feeds.
+`entries` groups the jobs of `Scheduler.each`, and `add_ons` loads the readers for shards, buckets and feeds.
 """

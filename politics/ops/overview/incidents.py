@@ -194,8 +194,8 @@ class IncidentLog:
         age = now - since  # negative if a clock was set back
         return 0 <= age < self.kinds[kind]
 
-    def to_json(self, now: float) -> dict[str, list[dict[str, Any]]]:
-        """Serialize the open incidents (most severe first) and the last hour's resolved ones (latest first)."""
+    def to_json(self, now: float, limit: int = MAX_INCIDENTS) -> dict[str, list[dict[str, Any]]]:
+        """Serialize up to `limit` open incidents (worst first) and the last hour's resolved ones (latest first)."""
         while self.past and (self.past[0].until or 0.0) < now - HOUR:
             self.past.popleft()
         for incident in self.past:
@@ -203,6 +203,6 @@ class IncidentLog:
         undecided = [incident for incident in self._undecided.values() if (incident.until or 0.0) >= now - HOUR]
         resolved = [*self.past, *undecided]
         return {
-            "wrong": [incident.to_json() for incident in self.open_incidents(now)[:MAX_INCIDENTS]],
+            "wrong": [incident.to_json() for incident in self.open_incidents(now)[:limit]],
             "past": [incident.to_json() for incident in reversed(resolved)],
         }

@@ -24,8 +24,11 @@ class RecentRuns:
         self._known: dict[str, _History] = {}
 
     def add_to(self, rows: Sequence[Row]) -> list[Row]:
-        """Return the rows with their `runs`, newest first. If a read fails, the previous runs are kept."""
-        groups = [row.group for row in rows if row.has_record]
+        """Return the rows with their `runs`, newest first. If a read fails, the previous runs are kept.
+
+        Folded entries get none, because there may be thousands.
+        """
+        groups = [row.group for row in rows if row.has_record and not row.folded]
         self._known = {group: self._known[group] for group in groups if group in self._known}
         for server, names in group_by_server(self._register, groups):
             with contextlib.suppress(StoreUnavailable):  # the next poll of the leases reports it

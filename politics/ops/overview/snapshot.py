@@ -31,19 +31,20 @@ class PollCache:
         self.responded_at = -math.inf
         """When a server last responded, on `SystemClock`."""
 
-    def fetch(self, names: Iterable[str], key: Callable[[str], str] = str) -> None:
+    def fetch(self, names: Iterable[str], keys: Callable[[str], list[str]] = lambda name: [name]) -> None:
         """Read uncached keys in batches. An error is stored, and raised when an affected key is accessed.
 
         Args:
             names: The leases.
-            key: Returns the cell to read on a lease's server. By default, that is the lease itself.
+            keys: Returns the cells to read on a lease's server. By default, that is the lease itself.
         """
-        uncached = [name for name in names if key(name) not in self.cells]
+        uncached = [name for name in names if any(key not in self.cells for key in keys(name))]
         for server, its_names in group_by_server(self._register, uncached):
             if id(server) not in self._errors:
+                its_keys = [key for name in its_names for key in keys(name) if key not in self.cells]
                 try:
-                    for begin in range(0, len(its_names), BATCH_SIZE):
-                        batch = [key(name) for name in its_names[begin : begin + BATCH_SIZE]]
+                    for begin in range(0, len(its_keys), BATCH_SIZE):
+                        batch = its_keys[begin : begin + BATCH_SIZE]
                         self.cells |= zip(batch, read_many(server, batch), strict=True)
                         self.responded_at = clock.now()
                 except StoreUnavailable as exc:

@@ -17,6 +17,8 @@ def detail_lines(row: Row, wide: bool, *, quote: str = "") -> Iterator[str]:
     """Yield the lines about a group, followed by one line per member. `quote` goes around a command."""
     if row.feed_error and row.unused:  # until then it is one of the problems
         yield row.feed_error
+    if row.is_source and row.each:
+        yield f"stands for the schedules of {row.each.name}, and does no work itself"
     if row.similar:
         yield f"did you mean {row.similar!r}?"
     addresses = {peer.store_url for peer in row.members or row.processes if peer.store_url}
@@ -74,7 +76,7 @@ def _past_lines(row: Row, wide: bool) -> Iterator[str]:
         when = iso_time(last.at_ms / 1000)
         yield f"failover: {last.successor} took over from {last.predecessor} at {when}"
     just_succeeded = bool(runs) and runs[0].outcome == DONE
-    if row.last_success and (wide or not just_succeeded):
+    if row.last_success and not row.is_source and (wide or not just_succeeded):
         yield f"last successful run: {iso_time(row.last_success)}"
 
 

@@ -14,10 +14,19 @@ from typing import Any
 from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import FIRST_ELECTION_SECONDS, Reason
 from politics.ops.overview.activity import Activity
-from politics.ops.overview.incidents import HOUR, MIN_INCIDENT_SECONDS, IncidentLog
+from politics.ops.overview.entries import fixed_jobs_first
+from politics.ops.overview.incidents import HOUR, MAX_INCIDENTS, MIN_INCIDENT_SECONDS, IncidentLog
 from politics.ops.overview.row import NO_LEADER, Row
 from politics.ops.overview.summaries import detail_lines, process_lines
-from politics.ops.overview.wording import is_handing_over, iso_tick, iso_time, last_run, recorded_outcome, state_label
+from politics.ops.overview.wording import (
+    folded_label,
+    is_handing_over,
+    iso_tick,
+    iso_time,
+    last_run,
+    recorded_outcome,
+    state_label,
+)
 
 MAX_LEADERSHIPS = 100
 """The history limit per group."""
@@ -100,6 +109,11 @@ class GroupHistory:
         self._waiting_since = math.inf  # when workers began to wait for the first election
 
     @property
+    def row(self) -> Row:
+        """The last known state."""
+        return self._row
+
+    @property
     def _last(self) -> Leadership | None:
         return self.leaderships[-1] if self.leaderships else None
 
@@ -124,6 +138,8 @@ class GroupHistory:
         if Reason.STOPPED in row.reasons:
             self._incidents.drop(self.group, Reason.LEADERLESS)
         problems = {problem.reason.value: (problem.since, problem.text) for problem in row.problems}
+        if row.folded:  # the job of its source has the same incidents
+            problems = {}
         self._activity.add_runs(row.runs, now)
         awaits_first_leader = self._follow_first_wait(row, now)
         if awaits_first_leader:
@@ -271,6 +287,7 @@ class GroupHistory:
             "last": {"result": run.result, "at": run.at, "host": run.host} if run else None,
             "due": None if row.unused else _rounded(lease.next_run),
             **self._activity.to_json(now),
+            **_each_json(row),
         }
 
     def _since(self) -> float | None:
@@ -282,6 +299,15 @@ class GroupHistory:
         if last is None:
             return None
         return last.since if lease.leader else last.until
+
+
+def _each_json(row: Row) -> dict[str, Any]:
+    """Return the keys that only the jobs of `Scheduler.each` have."""
+    if row.each is None:
+        return {}
+    if row.is_source:
+        return {"source_of": row.each.name, "folded_entries": folded_label(row)}
+    return {"entry_of": row.each.name, "folded": row.folded}
 
 
 def _is_continued(last: Leadership, leader: str, since: float) -> bool:
@@ -364,4 +390,7 @@ class History:
     def to_json(self, now: float) -> dict[str, Any]:
         """Serialize the groups and incidents for the dashboard."""
         groups = {f"group {group}": self.groups[group].to_json(now) for group in self.groups}
-        return {"groups": sorted(self.groups), **self._incidents.to_json(now), **groups}
+        rows = fixed_jobs_first(self.groups[group].row for group in sorted(self.groups))
+        # The page merges the incidents of entries, and they must not push out those of other groups.
+        limit = MAX_INCIDENTS + sum(len(row.problems) for row in rows if row.is_entry and not row.folded)
+        return {"groups": [row.group for row in rows], **self._incidents.to_json(now, limit), **groups}

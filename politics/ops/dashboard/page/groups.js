@@ -16,6 +16,7 @@ class Row {
     this.pending = make("small", "pending");
     this.age = make("small");
     this.incident = make("small", "incident");
+    this.folded = make("small", "folded");
     this.leader = make("span", "who");
     this.since = make("small");
     this.result = make("span");
@@ -38,6 +39,7 @@ class Row {
       make("span", "leader", this.leader, this.since),
       this.timeline,
       this.incident,
+      this.folded,
     );
     this.element = make("details", "group", this.summary, this.more);
     this.element.addEventListener("toggle", () => this.open());
@@ -50,7 +52,9 @@ class Row {
     this.element.classList.toggle("old", group.seen !== null);
     write(this.state, group.label);
     write(this.leader, describePlace(group));
-    write(this.result, group.last?.result ?? (group.scheduled && group.tick === null ? "no run yet" : ""));
+    const hasNotRun = group.scheduled && group.tick === null && !group.source_of;
+    write(this.result, group.last?.result ?? (hasNotRun ? "no run yet" : ""));
+    write(this.folded, group.folded_entries ? `${group.folded_entries}. Filter by name to list them.` : "");
     draw(this.timeline, group, now);
     this.tick(now);
     this.open();
@@ -78,7 +82,12 @@ class Row {
     // A scheduler's job holds its lease only during a run, so most of its terms fall between two polls.
     fill(this.terms, group.led.length && !group.scheduler ? [group.led] : [], table);
     const actions = [];
-    if (this.canAct) {
+    if (this.canAct && group.source_of) {
+      const each = group.source_of;
+      actions.push(["Read the schedules", "run", name, `Make every process read the schedules of ${each} now?`]);
+      if (group.paused) actions.push(["Resume all", "resume", each, `Resume all entries of ${each}?`]);
+      else actions.push(["Pause all", "pause", each, `Pause the runs of all entries of ${each}?`]);
+    } else if (this.canAct) {
       if (group.leader) actions.push(["Hand over", "resign", name, `Ask ${group.leader} to hand over ${name}?`]);
       if (group.scheduled || group.slot !== null) actions.push(["Run now", "run", name, `Run ${name} once now?`]);
       if (group.leader && group.work === "running") {
@@ -90,7 +99,9 @@ class Row {
     fill(this.buttons, actions, (spec) => action(...spec));
   }
 
+  /** Return whether to show the row. A folded entry needs a filter, unless the reader is looking at it. */
   matches(text) {
+    if (!text) return !this.group.folded || this.element.open;
     const cells = [this.state, this.result, this.leader].map((cell) => cell.textContent);
     return [this.name, ...cells].join(" ").toLowerCase().includes(text);
   }
@@ -135,7 +146,8 @@ function showSchedulers() {
 
 /** Show the named groups. `changed` maps a name to its new state. */
 export function showGroups(names, changed, now, canAct) {
-  for (const name of rows.keys()) if (!names.includes(name)) rows.delete(name);
+  const current = new Set(names);
+  for (const name of rows.keys()) if (!current.has(name)) rows.delete(name);
   for (const name of names) {
     if (!rows.has(name)) rows.set(name, new Row(name));
     if (changed.has(name)) rows.get(name).update(changed.get(name), now, canAct);
@@ -182,8 +194,8 @@ export function goTo(name) {
   const row = rows.get(name);
   if (!row) return;
   filter.value = "";
-  applyFilter();
   row.element.open = true;
+  applyFilter();
   row.summary.focus();
 }
 
@@ -192,6 +204,7 @@ function applyFilter() {
   let shown = 0;
   for (const row of rows.values()) {
     row.element.hidden = !row.matches(text);
+    row.folded.hidden = text !== "";
     shown += !row.element.hidden;
   }
   document.querySelector("#groups .none").hidden = shown > 0;

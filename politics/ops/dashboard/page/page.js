@@ -11,12 +11,15 @@ const HIDDEN_REFRESH_SECONDS = 30; // update interval of a background tab
 const HIDDEN_STALE_SECONDS = 150; // generous, because browsers throttle background tabs
 const VISIBLE_INCIDENTS = 5; // older incidents are collapsed
 const VISIBLE_NAMES = 12; // further groups with the same incident are counted
+const SEPARATE_ENTRIES = 3; // if more entries of one `each` have the same kind of incident, they share an item
 const HEADLINES = [
   // The kinds of incident, most severe first, and what to say about one group or several.
   [["split"], "may have two leaders", "may have two leaders"],
   [["stopped", "leaderless"], "has no leader", "have no leader"],
   [["failing", "failed"], "is failing", "are failing"],
   [["hanging", "overdue"], "may be hung", "may be hung"],
+  [["waiting"], "waits for a thread", "wait for a thread"],
+  [["source"], "may have outdated schedules", "may have outdated schedules"],
   [["orphaned"], "is not in any running process", "are not in any running process"],
 ];
 
@@ -111,7 +114,7 @@ function worst(open, unhealthy) {
   const outage = open.find((entry) => !entry.about);
   if (outage) return [outage.text.replace(/:.*/s, "."), 1];
   for (const [kinds, one, several] of HEADLINES) {
-    const found = open.filter((entry) => kinds.includes(entry.kind));
+    const found = open.filter((entry) => kinds.includes(headlineKind(entry)));
     const sentence = found.length === 1 ? `${found[0].about} ${one}.` : `${found.length} groups ${several}.`;
     if (found.length) return [stoppedScheduler(found) || sentence, found.length];
   }
@@ -119,6 +122,12 @@ function worst(open, unhealthy) {
   if (unhealthy.length) return [`${unhealthy.length} service providers are unhealthy.`, unhealthy.length];
   if (open.length === 1 && open[0].kind === "paused") return [`${open[0].about} is paused.`, 1];
   return ["", 0];
+}
+
+/** Return an incident's kind, or "waiting" for an entry of `Scheduler.each` that is overdue without running. */
+function headlineKind({ about, kind }) {
+  const group = parts[`store group ${about}`];
+  return kind === "overdue" && group?.entry_of && !group.leader ? "waiting" : kind;
 }
 
 /** Return the sentence for incidents that all say that one scheduler has stopped; otherwise "". */
@@ -130,16 +139,25 @@ function stoppedScheduler(incidents) {
 
 /** Merge identical incidents, e.g. when every group uses a different store than the dashboard. */
 function mergeIdentical(open) {
+  const siblings = new Map();
+  for (const entry of open) siblings.set(siblingKey(entry), (siblings.get(siblingKey(entry)) ?? 0) + 1);
   const found = new Map();
   for (const entry of open) {
-    const key = JSON.stringify({ ...entry, about: "" });
-    if (!found.has(key)) found.set(key, { ...entry, also: [] });
+    const isOneOfMany = siblingKey(entry) !== "" && siblings.get(siblingKey(entry)) > SEPARATE_ENTRIES;
+    const key = isOneOfMany ? siblingKey(entry) : JSON.stringify({ ...entry, about: "" });
+    if (!found.has(key)) found.set(key, { ...entry, also: [], isExample: isOneOfMany });
     else found.get(key).also.push(entry.about);
   }
   return [...found.values()];
 }
 
-function incidentItem({ about, also, kind, text, since, until, minor, queue, count }) {
+/** Return what the incidents of one kind have in common among the entries of an `each`; "" for any other group. */
+function siblingKey(incident) {
+  const each = !incident.queue && parts[`store group ${incident.about}`]?.entry_of;
+  return each ? `${headlineKind(incident)} ${each}` : "";
+}
+
+function incidentItem({ about, also, kind, text, since, until, minor, queue, count, isExample }) {
   const item = make("li", minor ? "minor" : until === null ? "bad" : "");
   for (const entry of about ? [about, ...also].slice(0, VISIBLE_NAMES) : []) {
     const name = make("button", "link", entry);
@@ -152,6 +170,7 @@ function incidentItem({ about, also, kind, text, since, until, minor, queue, cou
   const ended = since === null ? `until ${time(until)}` : `for ${span(until - since)}`;
   const when = until === null ? `since ${began}` : `${count ? "latest " : ""}${began}, ${ended}`;
   const message = text.replace(/^Paused since \S+:/, "Paused:"); // `when` has that time, in the reader's zone
+  if (isExample) item.append("The first of them: ");
   item.append(incidentText({ about, kind, text: message }), " ");
   item.append(...(count ? [make("span", "count", `${count} times`), " "] : []), make("small", "", when));
   return item;

@@ -240,7 +240,7 @@ def test_problem_names_its_job_its_cause_and_its_start(case, detail, seconds_ago
 
 def test_levels_and_their_order():
     critical = "store split stuck stopped leaderless unreadable shards late hanging failing elsewhere newborn"
-    warnings = "orphaned clock failed overdue retrying dropped impaired canceled paused"
+    warnings = "orphaned clock failed overdue retrying dropped source impaired canceled paused"
     problems = worst_first(Problem(reason, "") for reason in sorted(Reason))
     expected = [(reason, 2) for reason in critical.split()] + [(reason, 1) for reason in warnings.split()]
     assert [(problem.reason, problem.level) for problem in problems] == expected
