@@ -1,5 +1,6 @@
 """Metrics computed from events, and the HTTP endpoints."""
 
+import math
 import re
 import socket
 import urllib.request
@@ -11,6 +12,7 @@ from prometheus_client import REGISTRY, Gauge
 from election import Event
 from election.events import EventKind
 from politics.metrics import MetricFamilies, Metrics, serve
+from politics.monitoring.workers import update_metrics
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
 
@@ -35,6 +37,19 @@ class GroupMetrics:
 @pytest.fixture
 def group() -> GroupMetrics:
     return GroupMetrics()
+
+
+def test_a_source_counts_only_the_results_of_its_own_entries() -> None:
+    families = MetricFamilies()
+    for name in ("shop/report/_source", "shop/report/summary"):
+        Metrics(name, families)
+    for name in ("shop/report/7", "shop/report/eu/8", "shop/report/summary", "shop/other/9"):
+        update_metrics(families.groups, Event(EventKind.ELECTED, name, fence=7, until=math.inf))
+        update_metrics(families.groups, Event(EventKind.SLOT_FAILED, name, seconds=1.0))
+    value = families.registry.get_sample_value
+    assert value("politics_slots_total", {"group": "shop/report/_source", "result": "failed"}) == 2
+    assert value("politics_slots_total", {"group": "shop/report/summary", "result": "failed"}) == 1
+    assert value("politics_is_leader", {"group": "shop/report/_source"}) == 0
 
 
 def test_leadership_expires_without_an_event(group: GroupMetrics) -> None:

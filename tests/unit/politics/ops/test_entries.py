@@ -21,6 +21,7 @@ from politics.peers.peer import SchedulerPeer
 from politics.peers.timing import job_set_of
 from politics.worker.cron.schedule import NEVER_MS
 from politics.worker.slots import Failures
+from tests.support.overview import idle_job
 
 NOW = 1_800_000_000.0
 SOURCE = "shop/report/_source"
@@ -209,5 +210,5 @@ def test_many_failing_entries_leave_room_for_the_fixed_jobs():
 
 
 def test_a_manual_job_is_healthy_and_has_no_next_run():
-    row = poll(job("shop/zip", **MANUAL))["shop/zip"]
+    row = idle_job("shop/zip", next=NEVER_MS)(NOW + 7 * 86_400)
     assert (row.problems, row.lease.next_run, json_row(row)["next"]) == ((), None, None)
