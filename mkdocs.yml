@@ -22,6 +22,7 @@ nav:
           - Run one job with TokenWorker: docs/token-worker.md
           - Run many jobs with Scheduler: docs/scheduler.md
           - Cron schedules, time zones and missed runs: docs/schedules.md
+          - Let users choose their schedules: docs/user-schedules.md
           - Retries, crashes, timeouts and shutdown: docs/failures.md
           - Isolated runs and child processes: docs/isolation.md
           - Pause, trigger, backfill or rename a job: docs/controlling-jobs.md

@@ -147,7 +147,7 @@ class TestSchedules:
         assert printed(page) == ["billing de for 2030-01-02"]
         run_at(test, page.jobs, NIGHT + timedelta(hours=1))
         assert printed(page)[1:] == ["billing uk for 2030-01-02"]
-        assert outcomes("shop/bill-de") == outcomes("shop/bill-uk") == ["done"]
+        assert outcomes("shop/bill/de") == outcomes("shop/bill/uk") == ["done"]
 
     def test_every_other_week_across_a_year_of_53_weeks(self, test: Rehearsal) -> None:
         page = recipe("schedules", "Run every other week")

@@ -161,11 +161,12 @@ for name in list(sys.modules):
 for block in sorted(glob.glob("*")):
     runpy.run_path(block, run_name="documentation")
 """
-NEEDS_STUBS = ROOT / "docs/credential-providers.md"
-"""Its code calls cloud SDKs, so tests/integration/examples/test_credential_providers.py runs it."""
+TESTED_ELSEWHERE = (ROOT / "docs/credential-providers.md", ROOT / "docs/user-schedules.md")
+"""Their code needs cloud SDKs or a Django application, so each has a test file in tests/integration/examples."""
+SELF_CONTAINED = [page for page in PAGES if any(blocks(page)) and page not in TESTED_ELSEWHERE]
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if any(blocks(page)) and page != NEEDS_STUBS], ids=name_of)
+@pytest.mark.parametrize("page", SELF_CONTAINED, ids=name_of)
 def test_python_snippets_run(page: Path, tmp_path: Path) -> None:
     """Each block runs as a separate module. Code under `if __name__ == "__main__"` is skipped."""
     for number, code in enumerate(blocks(page), 1):
