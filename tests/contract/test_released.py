@@ -10,7 +10,7 @@ import pytest
 
 from election import Candidate, FenceGuard, LeasePolicy, StaleFence, look
 from tests.contract.conftest import Stores, released_kinds
-from tests.released import RELEASED, run_released
+from tests.released import IN_CI, RELEASED, run_released
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import DEADLINE
 
@@ -37,7 +37,9 @@ os._exit(0)
     ("release", "stores"),
     [(FIRST, "sqlite"), (FIRST, "memcached"), *((release, "sharded") for release in LATER)]
     + [
-        pytest.param(release, *each.values, marks=each.marks)
+        pytest.param(
+            release, *each.values, marks=each.marks if release in IN_CI else [*each.marks, pytest.mark.nightly]
+        )
         for release in LATER
         for each in released_kinds()
         if (release, *each.values) != ("0.2.0", "mysql")  # it had no MySQL store

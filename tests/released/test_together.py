@@ -22,7 +22,7 @@ from election import Lock, look, open_register
 from politics import Group
 from politics.jobs import Jobs, Receipt
 from politics.worker.cron.state import SKIP_REASONS
-from tests.released import IN_CI, RELEASED
+from tests.released import RELEASED
 from tests.support.beats import MakeBeats
 from tests.support.commands import politics
 from tests.support.harness import MakeStage, Stage
@@ -365,9 +365,7 @@ def test_special_characters_map_to_the_same_memcached_key(old_memcached: Memcach
                 assert look(register, name)
 
 
-@pytest.mark.parametrize(
-    "released", [pytest.param(release, marks=() if release in IN_CI else pytest.mark.nightly) for release in RELEASED]
-)
+@pytest.mark.parametrize("released", RELEASED)
 def test_resign_works_across_versions(
     make_stage: MakeStage, old_memcached: Memcached, versions: Versions, released: str
 ) -> None:
