@@ -24,6 +24,12 @@ def test_scheduler_runs_its_job(paste):
     readme.check_scheduler_runs_its_job(paste)
 
 
+def test_lock_is_taken(paste):
+    status, output = paste("python stocktake.py").result()
+    assert status == 0
+    assert "counting the stock" in output
+
+
 def test_pasted_programs_share_no_name_with_the_readers_copies(paste, tmp_path):
     pasted = "".join(path.read_text() for path in tmp_path.glob("*.py"))
     original_name = re.compile(r'["/](mailer|shop|office)["/]')
