@@ -19,6 +19,7 @@ specialised worlds, and each one's module describes what it adds.
 - The store goes down, restarts (which resets its version counter), is flushed, or evicts records.
 - Clocks are days apart and drift by up to 1%.
 - In one world, the requests of many threads are combined, and their batches fail, land in part or land late.
+- In one world, locks give up early. Their process remembers the wait, and a thread opens the lease, perhaps late.
 - In one world, memcached is replaced by an old, empty server.
 - In some worlds the record is corrupted, and an operator later runs `politics forget`. In one, the store is a file that
   is deleted.
@@ -38,7 +39,7 @@ specialised worlds, and each one's module describes what it adds.
 - Preemption between arbitrary instructions, and races between threads. Pauses happen only at clock reads and waits.
 - Clock drift that changes, or exceeds the assumed bound.
 - Wall clock skew beyond the assumed bound when a record is lost together with its leader.
-- Cron expressions, peer announcements, waiting for a lock, and other lease durations.
+- Cron expressions, peer announcements, a lock's own wait loop, and other lease durations.
 
 **Each rule is also broken on purpose** (see `breakages`), to show that the simulation can detect a defect.
 `make simulate` reports how many steps each detection took.

@@ -8,6 +8,7 @@ from tests.simulation import (
     breakages,
     broken_crowds,
     broken_sharing,
+    broken_strict_locks,
     broken_ticks,
     cancels,
     clean_start,
@@ -30,6 +31,7 @@ from tests.simulation import (
     replicas,
     retries,
     shared,
+    strict_locks,
     witness,
 )
 from tests.simulation.backups import RESTORE_FAULTS, BackupWorld
@@ -59,6 +61,7 @@ CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT 
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
 CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT + refreshes.CAUGHT + reboots.CAUGHT
+CAUGHT += broken_strict_locks.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT + broken_crowds.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -99,6 +102,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *refreshes.SIMULATIONS,
     *reboots.SIMULATIONS,
     *crowds.SIMULATIONS,
+    *strict_locks.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(

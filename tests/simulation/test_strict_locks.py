@@ -1,0 +1,22 @@
+"""Locks that give up early, in the simulation. `test_simulation.py` checks that the broken rules are caught."""
+
+from tests.simulation.runner import worlds
+from tests.simulation.strict_locks import STRICT_FAULTS, StrictWorld
+from tests.simulation.world import random_faults
+
+
+def test_at_most_one_holder_when_waits_are_shared_and_leases_are_opened() -> None:
+    (world,) = worlds(1, first=4, kinds=STRICT_FAULTS, make=StrictWorld, seconds=30.0)
+    assert isinstance(world, StrictWorld)
+    assert world.joins > 0, "no shared holders"
+    assert world.writes > 5, "too few exclusive holders"
+    situations = ("continued wait", "late opening", "opened held", "opened shared", "opened vacant", "opened restored")
+    for situation in situations:
+        assert world.seen[situation] > 0, f"not reached: {situation}"
+
+
+def test_a_seed_repeats_its_openings() -> None:
+    first, second = (StrictWorld(4, random_faults(4, 10.0, STRICT_FAULTS), 10.0) for _ in range(2))
+    first.run()
+    second.run()
+    assert (first.steps, first.seen) == (second.steps, second.seen)
