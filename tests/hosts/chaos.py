@@ -14,8 +14,8 @@ Workers log a leadership claim every 20 ms, and every write to a file guarded by
 write is normal: the process stalled between its last check and the write.
 
 With `--minutes`, the store is a 10 ms round trip away, and each worker's process also has a `crowd` of threads that
-take locks. `holds` checks that no lock has two holders, and that its fencing tokens increase. At the end,
-lock requests arrive at a fixed rate while the link to the store stalls, and their `backlog` must clear.
+take strict and ordinary locks. `holds` checks that no lock has two holders, and that its fencing tokens increase. At
+the end, lock requests arrive at a fixed rate while the link to the store stalls, and their `backlog` must clear.
 
 Every server is killed, restarted, kept down, frozen and partitioned. memcached is also flushed and forced to evict. A
 quorum's leader must survive the restart, replacement, freeze, flush or partition of any one server, and the report
@@ -178,6 +178,7 @@ class Chaos:
         report.errors += {event["traceback"] for event in events if event["event"] == "lock raised"}
         report.lock_figures["locks held"] = len(held)
         report.lock_figures["swaps in failed batches"] = sum(event["event"] == "batch failed" for event in events)
+        report.lock_figures["leases freed for strict locks"] = sum(event["event"] == "lock opened" for event in events)
 
     def wait_for_locks(self) -> None:
         """Wait until every running worker's crowd takes another lock, which shows that it has survived the faults."""

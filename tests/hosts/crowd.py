@@ -1,4 +1,7 @@
-"""Threads that take locks beside a chaos worker, as a web server's would. They log each lock to `holds`."""
+"""Threads that take locks beside a chaos worker, as a web server's would. They log each lock to `holds`.
+
+Half of the exclusive locks have `strict_timeout`, and compete for the same names as the others.
+"""
 
 import random
 import threading
@@ -7,6 +10,7 @@ import traceback
 
 from election import Lock, NotElected, ReadWriteLock, StoreUnavailable
 from election.batching import BatchFailed
+from election.locks.shared_lease import LockCandidate
 from tests.hosts import holds
 from tests.hosts.report import TTL
 from tests.support.programs.token_worker import Diary, now
@@ -30,6 +34,7 @@ class Crowd:
     def start(self, threads: int) -> None:
         """Start this many threads."""
         self._log_failed_batches()
+        self._log_openings()
         for number in range(threads):
             threading.Thread(target=self._run, args=[f"{self._name}/{number}"], daemon=True).start()
 
@@ -42,6 +47,18 @@ class Crowd:
             initialize(*args, **kwargs)
 
         BatchFailed.__init__ = log_and_initialize
+
+    def _log_openings(self) -> None:
+        """Log each lease that is freed after a strict lock has given up on it."""
+        open_if_expired = LockCandidate.open_if_expired
+
+        def open_and_log(candidate: LockCandidate) -> bool:
+            was_opened = open_if_expired(candidate)
+            if was_opened:
+                self._diary.write(self._name, "lock opened")
+            return was_opened
+
+        LockCandidate.open_if_expired = open_and_log
 
     def _run(self, who: str) -> None:
         rng = random.Random(who)
@@ -56,8 +73,9 @@ class Crowd:
 
     def _choose_lock(self, rng: random.Random) -> Lock:
         burst = round(now() / BURST_INTERVAL_SECONDS)
-        known = Lock(f"order-{rng.randrange(ORDERS)}", **self._options)
-        new = Lock(f"order-{burst}-{rng.randrange(4)}", **self._options)
+        is_strict = rng.random() < 0.5
+        known = Lock(f"order-{rng.randrange(ORDERS)}", strict_timeout=is_strict, **self._options)
+        new = Lock(f"order-{burst}-{rng.randrange(4)}", strict_timeout=is_strict, **self._options)
         (lock,) = rng.choices([known, new, self._catalog.read, self._catalog.write], weights=[40, 6, 5, 1])
         return lock
 
