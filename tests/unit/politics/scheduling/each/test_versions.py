@@ -1,0 +1,82 @@
+"""Which schedule an entry follows, given what this process has learned and what the record says. Times are seconds."""
+
+import itertools
+
+import pytest
+
+from politics.scheduling.each.versions import Versions
+from politics.worker.cron.schedule import Every, Manual
+from politics.worker.cron.state import RAN, Tick
+
+OLD = Every(10)
+NEW = Every(7)
+
+
+def recorded(at, following):
+    return Tick(1000 * at, RAN, following=1000 * following)
+
+
+def settled(schedule):
+    return Versions(schedule, unrecorded=())
+
+
+def ticks_after(known, versions, *, is_retired=False):
+    schedule = versions.to_follow(known, is_retired=is_retired)
+    return [tick // 1000 for tick in itertools.islice(schedule.after(known.passed), 4)]
+
+
+def test_each_version_counts_from_when_it_was_learned():
+    versions = settled(OLD).after_learning(Manual(), 25_000).after_learning(NEW, 45_000)
+    assert ticks_after(recorded(0, 10), versions) == [10, 20, 49, 56]
+
+
+def test_edit_that_another_process_has_recorded_counts_from_its_record():
+    versions = settled(OLD).after_learning(NEW, 45_000)
+    assert ticks_after(recorded(21, 28), versions) == [28, 35, 42, 49]
+
+
+def test_only_the_next_tick_of_an_unseen_version_is_made_up_for():
+    assert ticks_after(recorded(0, 10), Versions.first(NEW, 45_000)) == [10, 49, 56, 63]
+
+
+def test_restarted_process_catches_up_on_an_unchanged_schedule():
+    assert ticks_after(recorded(0, 10), Versions.first(OLD, 45_000)) == [10, 20, 30, 40]
+
+
+def test_returning_entry_has_no_ticks_from_its_absence():
+    assert ticks_after(recorded(0, 10), Versions.first(OLD, 45_000), is_retired=True) == [50, 60, 70, 80]
+
+
+@pytest.mark.parametrize(
+    ("known", "is_retired", "is_disputed"),
+    [
+        (recorded(0, 10), False, False),
+        (recorded(0, 7), False, True),
+        (recorded(0, 10), True, True),
+        (None, False, False),
+    ],
+)
+def test_process_stands_by_only_if_it_has_learned_nothing_since_it_agreed(known, is_retired, is_disputed):
+    assert settled(OLD).is_disputed(known, is_retired=is_retired) == is_disputed
+    assert not settled(OLD).after_learning(OLD, 5000).is_disputed(known, is_retired=is_retired)
+
+
+@pytest.mark.parametrize(
+    ("known", "is_retired", "is_kept"),
+    [
+        (recorded(42, 49), False, False),
+        (recorded(42, 49), True, True),
+        (recorded(40, 50), False, True),  # the old schedule
+        (recorded(35, 42), False, True),  # a tick from before the edit has yet to run
+        (None, False, True),
+    ],
+)
+def test_versions_are_kept_until_the_record_has_caught_up(known, is_retired, is_kept):
+    versions = settled(OLD).after_learning(NEW, 45_000)
+    assert bool(versions.after_reading(known, is_retired=is_retired).unrecorded) == is_kept
+
+
+def test_time_up_to_the_edit_is_accounted_for_once_its_ticks_have_run():
+    timeline = settled(OLD).after_learning(NEW, 15_000).to_follow(recorded(0, 10), is_retired=False)
+    assert timeline.account_for_edits(recorded(0, 10)).passed == 0
+    assert timeline.account_for_edits(recorded(10, 20)).passed == 15_000
