@@ -175,13 +175,13 @@ def test_answer_does_not_overrule_what_was_recorded_during_its_call(shop, fake_c
         fake_clock.wait(threading.Event(), 9)
         return answer
 
-    shop.rows = {"changed": 5}
+    shop.rows = {"changed": 1}
     shop.start(slow_source)
     shop.start()
     shop.until(63.5)  # the slow source has just read the rows, and its process reads the list of jobs before it answers
     shop.rows = {"changed": 3600, "added": 1}
     shop.until(90)
-    assert shop.runs == {"changed": list(range(5, 61, 5)), "added": list(range(65, 91))}
+    assert shop.runs == {"changed": list(range(1, 65)), "added": list(range(65, 91))}
 
 
 def test_lasting_disagreement_is_logged_once_in_each_process(shop, own_log):
