@@ -16,6 +16,7 @@ from election.record import decode
 from election.register import Swap
 from politics import Lock, Scheduler, ShardWorker, run_history
 from politics.worker.cron.job_list import list_key, overflow_key
+from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.history.runs import history_key
 from tests.support.commands import politics
 from tests.support.registers import client, with_prefix, with_timeout
@@ -157,6 +158,16 @@ def check_growth(server, command):
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: f"{command.line}, {command.cells.__name__}")
 def test_round_trips_do_not_grow_with_the_leases(redis, command):
     check_growth(redis, command)
+
+
+def test_one_request_shows_that_a_job_is_no_each(redis):
+    url = with_timeout(SOON, with_prefix(redis.url, secrets.token_hex(4)))
+    load(url, all_cells(FEW))
+    with Proxy(redis.port) as proxy, client(url.replace(f":{redis.port}", f":{proxy.port}")) as register:
+        register.read("connect")
+        before = proxy.request_count
+        assert scheduler_jobs(register, f"{SHOP}/job0") == []
+        assert proxy.request_count - before == 1
 
 
 def test_histories_are_emptied_in_batches_where_they_cannot_be_deleted():
