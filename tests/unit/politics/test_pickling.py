@@ -11,6 +11,8 @@ import pytest
 
 from election import Candidate, FenceGuard, Lock, NotElected, ReadWriteLock, Semaphore, look, open_register
 from election.clock import SystemClock
+from election.locks.memory import ViewMemory
+from election.locks.per_store import PerStore
 from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
 from politics.jobs import Jobs, Queue
 from tests.support.waiting import DEADLINE, until
@@ -171,6 +173,7 @@ def test_pickled_lock_drops_its_observations(monkeypatch: pytest.MonkeyPatch) ->
         lock.acquire()
     sent, now = pickle.dumps(lock), SystemClock.now
     monkeypatch.setattr(SystemClock, "now", lambda clock: now(clock) + 3600)
+    monkeypatch.setattr("election.locks.lock.memories", PerStore(ViewMemory))  # the other host has seen nothing
     with pytest.raises(NotElected):
         pickle.loads(sent).acquire()
 

@@ -2,6 +2,7 @@
 
 import logging
 import threading
+import time
 from collections.abc import Callable
 
 import pytest
@@ -16,6 +17,7 @@ from election import (
     Semaphore,
     StoreUnavailable,
     look,
+    request_queue,
 )
 from election.cell import write_orders
 from election.locks import recovery
@@ -214,3 +216,19 @@ def test_invalid_uses_are_rejected():
         Lock("x", strict_timeout=5)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="strict_timeout"):
         ReadWriteLock("x", strict_timeout=True)  # type: ignore[call-arg]
+
+
+@pytest.mark.parametrize("strict_timeout", [False, True])
+def test_only_a_strict_caller_leaves_a_failing_queue_at_its_timeout(test, monkeypatch, strict_timeout):
+    monkeypatch.setattr(request_queue, "MIN_QUEUE_SECONDS", 3600)
+    is_overdue = []
+    link = test.store.link()
+    link.before = lambda _method: is_overdue.append(time.monotonic() >= request_queue.current_deadline())
+    Lock("x", store=link, strict_timeout=strict_timeout).acquire(0).resign()
+    assert is_overdue[0] is strict_timeout
+
+
+def test_wait_after_a_restart_names_the_restart(test):
+    test.store.restart()
+    with pytest.raises(NotElected, match=r"first start.*restart"):
+        strict().acquire(0)
