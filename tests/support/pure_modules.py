@@ -54,6 +54,7 @@ PURE = {
         "politics/ops/overview/activity.py",
         "politics/ops/overview/announced.py",
         "politics/ops/overview/entries.py",
+        "politics/ops/overview/folding.py",
         "politics/ops/overview/health_check.py",
         "politics/ops/overview/incidents.py",
         "politics/ops/overview/remedies.py",

@@ -132,7 +132,7 @@ def group_poller(
         return max(MIN_POLL_SECONDS, min(POLL_SECONDS, history.shortest / _POLLS_PER_LEASE))
 
     def poll() -> float:
-        rows = poller.recent_runs.add_to(poller.poll(listing_seconds=interval()))
+        rows = poller.for_screen(poller.poll(listing_seconds=interval()))
         if is_memcached:
             rows = write_errors.add_to(rows)
         history.update(rows, poller.now)

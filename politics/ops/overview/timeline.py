@@ -14,19 +14,11 @@ from typing import Any
 from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import FIRST_ELECTION_SECONDS, Reason
 from politics.ops.overview.activity import Activity
-from politics.ops.overview.entries import fixed_jobs_first
+from politics.ops.overview.folding import fixed_jobs_first, folded_label
 from politics.ops.overview.incidents import HOUR, MAX_INCIDENTS, MIN_INCIDENT_SECONDS, IncidentLog
 from politics.ops.overview.row import NO_LEADER, Row
 from politics.ops.overview.summaries import detail_lines, process_lines
-from politics.ops.overview.wording import (
-    folded_label,
-    is_handing_over,
-    iso_tick,
-    iso_time,
-    last_run,
-    recorded_outcome,
-    state_label,
-)
+from politics.ops.overview.wording import is_handing_over, iso_tick, iso_time, last_run, recorded_outcome, state_label
 
 MAX_LEADERSHIPS = 100
 """The history limit per group."""

@@ -23,8 +23,12 @@ from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.app import Dashboard
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.server import serving
+from politics.ops.overview.entries import with_each
+from politics.ops.overview.folding import with_folding
 from politics.ops.overview.timeline import INCIDENT_KINDS, History
 from politics.peers.peer import Peer
+from politics.worker.cron.schedule import NEVER_MS
+from politics.worker.slots import Failures
 from tests.support import commands
 from tests.support.harness import MakeStage
 from tests.support.overview import HANDED_OVER, Sample, idle_job, leave_locks, row, run, two_stores
@@ -106,7 +110,7 @@ def serve_rows(*rows: Sample, port: int = 0, **jobs: Any) -> Iterator[str]:
     """Serve a dashboard that displays these rows and job data, and yield its URL."""
     history, parts = History(), PageParts()
     parts.publish("jobs", jobs, time.time() - 120)
-    history.update([sample(time.time()) for sample in rows], time.time())
+    history.update(with_folding(with_each([sample(time.time()) for sample in rows]), ()), time.time())
     parts.publish("store", {**history.to_json(time.time()), "where": "memory://", "hints": []}, time.time() + 3600)
     with serving(Dashboard(parts, Actions(MemoryRegister()), TOKEN), "127.0.0.1", port) as found:
         yield f"http://127.0.0.1:{found}/"
@@ -629,3 +633,20 @@ def test_reconnecting_to_another_server_drops_old_data_and_keeps_the_selection(v
         expect(page.locator("details.group")).to_have_count(2)
         expect(page.locator("#queues")).to_be_hidden()
         assert page.evaluate("String(getSelection())") == "b"
+
+
+def test_entries_are_folded_until_a_filter_asks_for_them(visit: Visit) -> None:
+    at = time.time()
+    healthy = [idle_job(f"shop/report/{key}", at) for key in range(100, 150)]
+    failed = [idle_job(f"shop/report/{key}", at, **Failures(1, f"no mailbox {key}").note()) for key in range(4)]
+    source = idle_job("shop/report/_source", at, next=NEVER_MS)
+    with serve_rows(*healthy, *failed, source, idle_job("shop/zip", at)) as url:
+        page = visit(url)
+        names = page.locator("details.group:visible .name")
+        expect(names).to_have_text(["shop/zip", "shop/report/_source", *(f"shop/report/{key}" for key in range(4))])
+        expect(group_of(page, "shop/report/_source")).to_contain_text("50 entries")
+        expect(page.locator("#now li")).to_have_count(1)
+        page.locator("#filter").fill("report/14")
+        expect(names).to_have_count(10)
+        page.locator("#filter").fill("")
+        expect(names).to_have_count(6)

@@ -10,7 +10,8 @@ from politics.cli.status_view import render_status, render_to_fit
 from politics.health.each import source_verdict
 from politics.health.status import JobKind, LeaseState, LeaseStatus, Process, Trigger
 from politics.health.verdict import Evidence
-from politics.ops.overview.entries import MAX_UNFOLDED, sources_of_waiting, with_each
+from politics.ops.overview.entries import sources_of_waiting, with_each
+from politics.ops.overview.folding import MAX_UNFOLDED, with_folding
 from politics.ops.overview.health_check import MAX_REPORTED_PROBLEMS, Status, check_problems, check_recent_runs
 from politics.ops.overview.incidents import MAX_INCIDENTS
 from politics.ops.overview.row import Row
@@ -47,8 +48,8 @@ def poll(*rows, names=(), source=MANUAL, deployed=(SOURCE, "shop/bill", "shop/zi
     job_set = job_set_of("shop/", dict.fromkeys(deployed, "@daily"))
     process = SchedulerPeer("shop/", "a", "web1", 7, "one", _jobs=job_set, _obstacles=obstacles)
     found = with_processes([*rows, job(SOURCE, **source)], {"shop": [process]}, sees_workers=True)
-    found = with_each([replace(row, named=row.group in names) for row in found], names)
-    return {row.group: row for row in found}
+    found = with_each([replace(row, named=row.group in names) for row in found])
+    return {row.group: row for row in with_folding(found, names)}
 
 
 def check(rows):

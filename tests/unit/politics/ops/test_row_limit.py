@@ -110,4 +110,4 @@ def test_entries_do_not_count_towards_the_limit(register: Register) -> None:
     poller = GroupPoller(register, "", [], list, few=1)
     rows = poller.poll()
     assert (len(rows), poller.omissions.error) == (LIMIT + 31, "")
-    assert max(row.folded_entries for row in rows) == 30
+    assert max(row.folded_entries for row in poller.for_screen(rows)) == 30
