@@ -46,7 +46,7 @@ def test_next_lists_ticks_and_trigger_runs_one() -> None:
 
 
 def test_outbox_rejects_a_paused_leader() -> None:
-    save_mailer("fencing.md", "class Mailer")
+    Path("mailer.py").write_text((ROOT / "examples/outbox.py").read_text())
     with running(*QUICK, "--schedule", "* * * * * *") as first:
         first.line("writing the letter of")
         suspend(first.popen)
