@@ -13,7 +13,7 @@ from election.observation import Observation
 from politics.runtime.loggers import guarded_logger
 from politics.scheduling.each.entry_watch import EntryWatch
 from politics.scheduling.each.removal import retire_entries
-from politics.scheduling.each.rows import MAX_ENTRIES, Entry
+from politics.scheduling.each.rows import MAX_ENTRIES, ScheduleEntry
 from politics.scheduling.each.source import Answer, ScheduleSource, SourceReader, StartThread
 from politics.scheduling.job_definition import scheduled_job
 from politics.scheduling.job_watch import JobWatch, WatchSettings
@@ -170,7 +170,7 @@ class EntrySet:
         self._applied = answer
         return added
 
-    def _new_watch(self, name: str, entry: Entry, learned_ms: int) -> EntryWatch:
+    def _new_watch(self, name: str, entry: ScheduleEntry, learned_ms: int) -> EntryWatch:
         template = scheduled_job(name, self._definition, self._settings.policy.ttl)
         rules = replace(
             template.rules,

@@ -15,7 +15,7 @@ MAX_ENTRIES = 2000
 """For all the sources of a scheduler together. That many UUIDs fit into the store's list of jobs."""
 
 
-class Entry(NamedTuple):
+class ScheduleEntry(NamedTuple):
     """One row of a source. If its value is invalid, it has an `error`, and runs only when it is triggered."""
 
     key: object
@@ -28,7 +28,7 @@ class Entry(NamedTuple):
 class Entries(NamedTuple):
     """What one call of a source has returned."""
 
-    by_name: dict[str, Entry]
+    by_name: dict[str, ScheduleEntry]
     """The entries by lease name, lowest key first. There are at most `MAX_ENTRIES`."""
     total: int
     """How many entries there would be without that limit."""
@@ -36,7 +36,7 @@ class Entries(NamedTuple):
     """What is wrong with the invalid rows."""
 
 
-def parse_rows(job: str, rows: object, zone: Zone, previous: Mapping[str, Entry]) -> Entries:
+def parse_rows(job: str, rows: object, zone: Zone, previous: Mapping[str, ScheduleEntry]) -> Entries:
     """Return the entries of `job`. A row that has not changed keeps its `previous` entry, and is not parsed again.
 
     Raises:
@@ -73,11 +73,13 @@ def parse_rows(job: str, rows: object, zone: Zone, previous: Mapping[str, Entry]
     return Entries(by_name, len(named), errors)
 
 
-def _parse_row(key: object, value: object, zone: Zone) -> Entry:
+def _parse_row(key: object, value: object, zone: Zone) -> ScheduleEntry:
     try:
-        return Entry(key, repr(value), parse_schedule(value, zone))
+        return ScheduleEntry(key, repr(value), parse_schedule(value, zone))
     except Exception as exc:  # noqa: BLE001 - whatever one row holds, the others must run
-        return Entry(key, repr(value), Manual(zone), f"invalid entry {key}, which runs only when triggered: {exc}")
+        return ScheduleEntry(
+            key, repr(value), Manual(zone), f"invalid entry {key}, which runs only when triggered: {exc}"
+        )
 
 
 def entry_name(job: str, key: object) -> str:
