@@ -187,7 +187,7 @@ class SimClock:
 
     def now(self) -> float:
         value = self.process.local()
-        if self.process.pause_in and (w := world()).thread:
+        if self.process.pause_in and _world and (w := world()).thread:  # an exit handler runs after the last world
             left, seconds = self.process.pause_in
             self.process.pause_in = (left - 1, seconds) if left else None
             if not left:
