@@ -9,6 +9,8 @@ from election import Lock, NotElected
 OPTIONS = json.loads(os.environ["LOCK_OPTIONS"])
 TIMEOUT_SECONDS = float(os.environ["LOCK_TIMEOUT"])
 
+Lock(**OPTIONS).locked()  # connects, as a running site would have. It begins no wait
+
 
 def wsgi(environ, start_response):
     status = "200 OK"
