@@ -165,12 +165,12 @@ function incidentItem({ about, also, kind, text, since, until, minor, queue, cou
     name.addEventListener("click", () => (queue ? query("#queues").scrollIntoView() : goTo(entry)));
     item.append(name, " ");
   }
-  if (also.length >= VISIBLE_NAMES) item.append(`and ${also.length + 1 - VISIBLE_NAMES} more: `);
+  if (also.length >= VISIBLE_NAMES) item.append(`and ${also.length + 1 - VISIBLE_NAMES} more${isExample ? "." : ":"} `);
   const began = since === null ? `before ${time(parts["page since"])}` : time(since);
   const ended = since === null ? `until ${time(until)}` : `for ${span(until - since)}`;
   const when = until === null ? `since ${began}` : `${count ? "latest " : ""}${began}, ${ended}`;
   const message = text.replace(/^Paused since \S+:/, "Paused:"); // `when` has that time, in the reader's zone
-  if (isExample) item.append("The first of them: ");
+  if (isExample) item.append("For the first: ");
   item.append(incidentText({ about, kind, text: message }), " ");
   item.append(...(count ? [make("span", "count", `${count} times`), " "] : []), make("small", "", when));
   return item;
