@@ -125,7 +125,7 @@ def test_call_whose_caller_has_gone_leaves_the_queue_and_never_starts(shop):
     assert shop.model.started == ["first", "last"]
 
 
-def test_timed_out_call_leaves_the_queue_although_a_forked_child_has_its_socket(shop):
+def test_timed_out_call_never_starts_although_a_forked_child_has_its_socket(shop):
     model = shop.serve()
     shop.start(model.hold, "first")
     call = Call(shop.client._client, address_of(model), "note", ["late"])
@@ -136,12 +136,14 @@ def test_timed_out_call_leaves_the_queue_although_a_forked_child_has_its_socket(
         call._within = 0.01
         with pytest.raises(CallTimeout):
             call.result()
-        until(lambda: not shop.queued())
+        shop.model.finish.release()
+        model.note("next")
     finally:
         os.write(writer, b"!")
         os.close(reader)
         os.close(writer)
     assert wait_for_child()
+    assert shop.model.started == ["first", "next"]
 
 
 def test_failed_call_and_running_generator_hold_no_place(shop):
