@@ -60,11 +60,11 @@ class EntryWatch(JobWatch):
     def remove(self, learned_ms: int) -> None:
         """Start no further run, unless `edit` brings the entry back."""
         self._is_removed = True
-        self._learn(Manual(), learned_ms)
+        self._learn(Manual(), learned_ms)  # if it returns before its record is retired, the absence has no ticks
 
     def overrule(self, learned_ms: int) -> bool:
         """End a dispute, because the source has confirmed our schedule. Return True, once, if it keeps returning."""
-        self._learn(self.schedule, learned_ms)
+        self._learn(self.schedule, learned_ms)  # only a version that is newly learned overrules the record
         if self._report_dispute_ms is None:
             self._report_dispute_ms = learned_ms + LASTING_DISPUTE_MS
         if learned_ms < self._report_dispute_ms:
@@ -115,8 +115,11 @@ class EntryWatch(JobWatch):
         # 3. Stand by, or make sure that the record gets our schedule.
         if self._stands_by:
             return replace(assignment, run=False, needs_write=False)
-        if self._versions.disagrees(known, is_retired=retired):
-            return replace(assignment, needs_write=True)
+        if known and self._versions.disagrees(known, is_retired=retired):
+            # There is nothing to write while a tick from before the edit still waits for its jitter.
+            planned = assignment.state
+            if (planned.passed, planned.following) != (known.passed, known.following):
+                return replace(assignment, needs_write=True)
         return assignment
 
     @property

@@ -79,3 +79,36 @@ def test_fast_forward_does_not_jump_over_an_edit(fake_clock, fake_store):
         rows[7] = "0 6 * * *"
         fake_clock.fast_forward("1d")
     assert hours == [9, 6]
+
+
+@pytest.mark.parametrize("refresh", [1, 2, 3, 10])
+def test_fast_forward_jumps_over_the_calls_of_a_source(fake_clock, fake_store, refresh):
+    jobs = Scheduler("shop")
+    calls = []
+    jobs.each(lambda: calls.append(1) or {7: "@daily"}, name="report", refresh=refresh)(print)
+    with jobs:
+        fake_clock.fast_forward(600)
+    assert len(calls) < 60 / refresh
+
+
+def test_edit_writes_nothing_while_an_earlier_tick_waits_for_its_jitter(fake_clock, fake_store):
+    elections = []
+    hours = []
+    rows = {7: "0 9 * * *"}
+
+    def count_elections(event):
+        if event.kind == "elected":
+            elections.append(event)
+            if len(elections) > 50:  # a busy loop would never let the clock advance
+                raise SystemExit
+
+    jobs = Scheduler("shop", on_event=count_elections)
+    jobs.each(lambda: rows, name="report", jitter="1h")(lambda key, term: hours.append(term.tick.hour))
+    with jobs:
+        fake_clock.fast_forward("9h")
+        rows[7] = "0 17 * * *"
+        elections.clear()
+        fake_clock.advance(30)
+        assert not elections
+        fake_clock.fast_forward("1d")
+    assert hours == [9, 17]
