@@ -61,6 +61,14 @@ rare = scheduler(300 * 86400, "bill")
 often = scheduler(1, "bill")
 canary = scheduler(1, "bill", "reindex")
 
+def schedules():
+    if (HERE / "no database").exists():
+        raise ConnectionError("the database is down")
+    return {7: 1}
+
+customers = Scheduler(NAME, lease_ttl=3)
+customers.each(schedules, name="bill", refresh=0.5)(lambda customer, term: work(term))
+
 class Worker(TokenWorker):
     group, iteration_length, lease_ttl, sticky = NAME, 1, 3, True
     def perform(self, term):
@@ -259,6 +267,26 @@ def a_rare_job_fails(night: Night) -> None:
     assert first == second
 
 
+def a_source_breaks(night: Night) -> None:
+    night.start("customers")
+    until(night.ticks)
+    (night.folder / "no database").touch()
+    assert night.alerts("source") == {"SourceBroken"}
+    night.check(Severity.WARNING, "See the log")
+    (night.folder / "no database").unlink()
+
+
+def the_entries_keep_failing(night: Night) -> None:
+    (night.folder / "fail").touch()
+    night.start("customers")
+    assert night.alerts("failing") == {"WorkFails", "NothingDone", "NeverDone"}
+    night.check(Severity.CRITICAL, "attempts")
+    night.run("pause", night.job)
+    assert night.alerts("paused") == set()
+    (night.folder / "fail").unlink()
+    night.obey(night.check(Severity.WARNING, "Paused"), "resume")
+
+
 def a_run_hangs(night: Night) -> None:
     (night.folder / "hang").touch()
     night.start("often")
@@ -312,6 +340,8 @@ PAGES: dict[Callable[[Night], None], str] = {
     workers_use_other_stores: "PoliticsTwoLeaders elsewhere split",
     a_job_keeps_failing: "PoliticsWorkFails failing",
     a_rare_job_fails: "PoliticsNothingDone PoliticsNeverDone",
+    a_source_breaks: "PoliticsSourceBroken",
+    the_entries_keep_failing: "PoliticsWorkFails failing",
     a_run_hangs: "PoliticsWorkHangs hanging",
     a_canceled_job_runs_on: "PoliticsWorkerStuck stuck",
     a_canary_is_rolled_back: "late",
