@@ -7,9 +7,11 @@ from typing import Any
 
 from election.record import PAUSED, Record, is_retired
 from election.rules import View
+from election.term import Note
 from politics.scheduling.each.versions import Versions
 from politics.scheduling.job_watch import JobWatch, ScheduledJob, WatchSettings
 from politics.worker.agenda import RESUMED, Assignment
+from politics.worker.cron.each import removal_ms
 from politics.worker.cron.schedule import Manual, Schedule
 
 LASTING_DISPUTE_MS = 60_000
@@ -85,6 +87,12 @@ class EntryWatch(JobWatch):
             return record
         return None
 
+    def plan(self, view: View, reserve_room: Callable[[], bool], now: float) -> Note | None:
+        """See `JobWatch.plan`. A retired record first cancels the versions from before the removal."""
+        if view.record and is_retired(view.record):
+            self._versions = self._versions.after_removal(removal_ms(view.record) or 0)  # `politics forget` has no time
+        return super().plan(view, reserve_room, now)
+
     def _view_for_agenda(self, view: View) -> View:
         """Add the source's pause. An absence counts as a pause too, which drops a rerun or retry that was waiting."""
         if view.record is None:
@@ -93,7 +101,7 @@ class EntryWatch(JobWatch):
         source_orders = self._source_orders()
         pause_ends = [orders.get(RESUMED), source_orders.get(RESUMED)]
         if is_retired(view.record) and self._versions.unrecorded:
-            pause_ends.append(self._versions.unrecorded[-1].since)
+            pause_ends.append(self._versions.unrecorded[0].since)
         pause = {
             PAUSED: orders.get(PAUSED) or source_orders.get(PAUSED),
             RESUMED: max((end for end in pause_ends if type(end) is int), default=0),

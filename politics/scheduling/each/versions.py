@@ -3,7 +3,8 @@
 The record holds no schedule, only the next tick of whoever wrote it. So a process *agrees* with the record if its own
 schedule has that next tick, and the record is not retired. If they disagree, one of the two is out of date:
 
-- A process that has learned a version since it last agreed assumes that the record is. It writes its schedule.
+- A process that has learned a version since it last agreed assumes that the record is. It writes its schedule. A
+  version that it learned before the entry was removed does not count.
 - Any other process assumes that it is itself. The entry is *disputed*, and the process stands by until its source has
   answered again. Otherwise a process that has lost its database would run old and deleted schedules.
 
@@ -41,6 +42,10 @@ class Versions:
         earlier = self.unrecorded or (ScheduleVersion(0, self.current),)
         return replace(self, current=schedule, unrecorded=(*earlier, ScheduleVersion(learned_ms, schedule)))
 
+    def after_removal(self, removed_ms: int) -> Self:
+        """Forget the versions from before the record was retired. They would run ticks from the entry's absence."""
+        return replace(self, unrecorded=tuple(version for version in self.unrecorded if version.since > removed_ms))
+
     def after_reading(self, known: Tick | None, *, is_retired: bool) -> Self:
         """Forget the versions once the record agrees, and no tick from before the last edit is left to run."""
         if not self.unrecorded or known is None or self.disagrees(known, is_retired=is_retired):
@@ -58,12 +63,11 @@ class Versions:
         return not self.unrecorded and self.disagrees(known, is_retired=is_retired)
 
     def to_follow(self, known: Tick | None, *, is_retired: bool) -> Schedule:
-        """Return the schedule that says which ticks come after `known`."""
+        """Return the schedule of the ticks after `known`. For a retired record, call `after_removal` first."""
         if not self.unrecorded:
             return self.current
-        latest = self.unrecorded[-1]
         if is_retired:  # the entry has no ticks during its absence
-            return Timeline([ScheduleVersion(0, Manual()), latest])
+            return Timeline([ScheduleVersion(0, Manual()), *self.unrecorded])
         if known is None or known.following is None:  # the entry is new
             return Timeline(self.unrecorded)
         # Continue from the version under which `known` was written.
@@ -73,7 +77,8 @@ class Versions:
                 return timeline
         # This process has never seen that version, so it knows only one tick of it.
         unseen = ScheduleVersion(0, Prefixed(known.following, Manual()))
-        return Timeline([unseen, latest])
+        newer = [version for version in self.unrecorded[:-1] if version.since > known.passed]
+        return Timeline([unseen, *newer, self.unrecorded[-1]])
 
 
 def _has_next_tick_of(known: Tick, schedule: Schedule) -> bool:

@@ -39,12 +39,28 @@ def test_only_the_next_tick_of_an_unseen_version_is_made_up_for():
     assert ticks_after(recorded(0, 10), Versions.first(NEW, 45_000)) == [10, 49, 56, 63]
 
 
+def test_versions_that_were_learned_after_an_unseen_one_keep_their_ticks():
+    versions = Versions.first(NEW, 25_000).after_learning(Every(60), 40_000)
+    assert ticks_after(recorded(0, 10), versions) == [10, 28, 35, 60]
+    assert ticks_after(recorded(26, 30), versions) == [30, 60, 120, 180]  # the record is newer than `NEW`
+
+
 def test_restarted_process_catches_up_on_an_unchanged_schedule():
     assert ticks_after(recorded(0, 10), Versions.first(OLD, 45_000)) == [10, 20, 30, 40]
 
 
 def test_returning_entry_has_no_ticks_from_its_absence():
     assert ticks_after(recorded(0, 10), Versions.first(OLD, 45_000), is_retired=True) == [50, 60, 70, 80]
+
+
+def test_returning_entry_keeps_its_ticks_if_it_is_edited_before_its_return_is_recorded():
+    versions = settled(OLD).after_learning(OLD, 45_000).after_learning(NEW, 65_000).after_removal(15_000)
+    assert ticks_after(recorded(0, 10), versions, is_retired=True) == [50, 60, 70, 77]
+
+
+def test_edit_from_before_a_removal_does_not_bring_the_entry_back():
+    versions = settled(OLD).after_learning(NEW, 5000).after_removal(15_000)
+    assert versions.is_disputed(recorded(0, 10), is_retired=True)
 
 
 @pytest.mark.parametrize(
