@@ -7,6 +7,7 @@ from tests.simulation import (
     backups,
     breakages,
     broken_crowds,
+    broken_entries,
     broken_sharing,
     broken_strict_locks,
     broken_ticks,
@@ -15,6 +16,7 @@ from tests.simulation import (
     crash_marks,
     crashes,
     crowds,
+    entries,
     evictions,
     failing_hosts,
     failing_jobs,
@@ -61,7 +63,7 @@ CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT 
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
 CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT + refreshes.CAUGHT + reboots.CAUGHT
-CAUGHT += broken_strict_locks.CAUGHT
+CAUGHT += broken_strict_locks.CAUGHT + broken_entries.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT + broken_crowds.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -103,6 +105,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *reboots.SIMULATIONS,
     *crowds.SIMULATIONS,
     *strict_locks.SIMULATIONS,
+    *entries.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(
