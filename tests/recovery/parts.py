@@ -128,6 +128,23 @@ def scheduler():
 
 
 @part
+def entries():
+    """Its only row is replaced by another during the outage."""
+    from politics import Scheduler
+
+    def rows():
+        return {"old" if phase() in ("before", "trouble") else "new": INTERVAL_SECONDS}
+
+    def report(key):
+        if key == "new" or phase() != "after":
+            job()
+
+    jobs = Scheduler("customers", lease_ttl=STEADY_TTL)
+    jobs.each(rows, refresh=INTERVAL_SECONDS)(report)
+    jobs.run()
+
+
+@part
 def async_leader():
     from politics.leading import work_while_leading
 
