@@ -101,6 +101,9 @@ def test_the_check_is_unknown_if_the_jobs_under_a_scheduler_could_not_be_read(
     assert checked(register, "shop", peers=peers, ran_within=ran_within) is Status.OK
     monkeypatch.setattr(named_groups, "read_job_list", fail)
     assert checked(register, "shop", peers=peers, ran_within=ran_within) is Status.UNKNOWN
+    [group] = write_jobs(register, "mailer", 1)
+    peers = [SchedulerPeer(f"{group}/eu/", "a", "web", 1, register.identity())]
+    assert checked(register, group, peers=peers, ran_within=ran_within) is Status.OK
 
 
 def test_entries_do_not_count_towards_the_limit(register: Register) -> None:
