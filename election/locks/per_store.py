@@ -24,7 +24,7 @@ class PerStore(Generic[T]):
         """Return the value for `register` and this thread's clock. `from_url` says whether we opened the register."""
         fake = current_fake_machine()
         # On a fake clock, all URLs name one store, but each acquisition opens a new register for it.
-        owner = fake if fake and from_url else register
+        owner = fake if fake and from_url else _referenceable(register)
         key = (id(fake), id(owner))
         if key not in self._values:
             self._drop_with(owner, key)
@@ -36,3 +36,12 @@ class PerStore(Generic[T]):
     def _drop_with(self, owner: object, key: tuple[int, int]) -> None:
         cleanup = weakref.finalize(owner, self._values.pop, key, None)
         cleanup.atexit = False
+
+
+def _referenceable(register: Register) -> Register:
+    """Return `register`, or the one behind it if it allows no weak reference, like a wrapper with `__slots__`."""
+    try:
+        weakref.ref(register)
+    except TypeError:
+        return register.shard("")
+    return register

@@ -139,6 +139,13 @@ def test_register_and_its_memory_are_collected():
     assert [reference() for reference in references] == [None, None]
 
 
+def test_store_that_allows_no_weak_reference_has_a_memory():
+    register = MemoryRegister()
+    with Lock("x", store=weakref.proxy(register)):
+        pass
+    assert since(memories.get(register, from_url=False)) is not None
+
+
 def test_each_clock_has_its_own_memory():
     register = MemoryRegister()
     found = [memories.get(register, from_url=False)]

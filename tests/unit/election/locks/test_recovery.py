@@ -232,3 +232,14 @@ def test_wait_after_a_restart_names_the_restart(test):
     test.store.restart()
     with pytest.raises(NotElected, match=r"first start.*restart"):
         strict().acquire(0)
+
+
+def test_semaphore_accepts_a_mixin_that_predates_strict_timeout():
+    class Prefixed(Lock):
+        def __init__(self, name, *, store, ttl, timeout, fast_failover):
+            super().__init__(f"app/{name}", store=store, ttl=ttl, timeout=timeout, fast_failover=fast_failover)
+
+    class PrefixedSemaphore(Semaphore, Prefixed):
+        pass
+
+    assert PrefixedSemaphore("x", 2).name == "app/x"
