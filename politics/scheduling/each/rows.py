@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from election import BadPolicy
 from election.record import check_name, shorten_name
-from politics.scheduling.each.values import parse_schedule
+from politics.scheduling.each.values import parse_schedule, without_ticks
 from politics.worker.cron.each import SOURCE_KEY
-from politics.worker.cron.schedule import Manual, Schedule, Zone
+from politics.worker.cron.schedule import Schedule, Zone
 
 MAX_ENTRIES = 2000
 """For all the sources of a scheduler together. That many UUIDs fit into the store's list of jobs."""
@@ -77,9 +77,8 @@ def _parse_row(key: object, value: object, zone: Zone) -> ScheduleEntry:
     try:
         return ScheduleEntry(key, repr(value), parse_schedule(value, zone))
     except Exception as exc:  # noqa: BLE001 - whatever one row holds, the others must run
-        return ScheduleEntry(
-            key, repr(value), Manual(zone), f"invalid entry {key}, which runs only when triggered: {exc}"
-        )
+        error = f"invalid entry {key}, which runs only when triggered: {exc}"
+        return ScheduleEntry(key, repr(value), without_ticks(value, zone), error)
 
 
 def entry_name(job: str, key: object) -> str:

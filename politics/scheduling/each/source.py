@@ -131,8 +131,10 @@ class SourceReader:
             self._is_calling = False
 
     def _log_failure(self) -> None:
-        if self._error_log.due("error"):
-            log.exception("%s: cannot read the schedules, so the last ones stay in force", self._source.name)
+        if not self._error_log.due("error"):
+            return
+        consequence = "the last ones stay in force" if self.answer.received_ms else "no entry runs in this process yet"
+        log.exception("%s: cannot read the schedules, so %s", self._source.name, consequence)
 
 
 def _awaited(result: object, label: str) -> object:

@@ -65,6 +65,15 @@ def parse_schedule(value: Any, default_zone: Zone) -> Schedule:
         raise BadPolicy(f"schedule {timing!r} is not a valid cron expression") from exc
 
 
+def without_ticks(value: object, default_zone: Zone) -> Schedule:
+    """Return the schedule for an invalid value. It keeps the row's zone, for the `local_tick` of a trigger."""
+    try:
+        _timing, zone = _split_zone(value)
+        return Manual(zone or default_zone)
+    except Exception:  # noqa: BLE001 - the zone is invalid too, and may be anything
+        return Manual(default_zone)
+
+
 def _split_zone(value: object) -> tuple[Any, Zone | None]:
     """Return a value's timing, and its time zone if it has one."""
     if not isinstance(value, tuple):

@@ -44,6 +44,10 @@ def test_invalid_value_runs_only_when_triggered(value):
     assert "7" in entries.errors[0]
 
 
+def test_invalid_expression_keeps_its_zone():
+    assert parse({7: ("0 25 * * *", "Asia/Tokyo")}).by_name["shop/report/7"].schedule.zone.key == "Asia/Tokyo"
+
+
 def test_only_changed_rows_are_parsed_again():
     rows = {1: ["@daily"], 2: ["@daily"]}
     before = parse(rows)
