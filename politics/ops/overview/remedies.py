@@ -36,6 +36,8 @@ def remedy(problem: Problem, row: Row) -> str:
         case Reason.HANGING:
             return f"To stop it, run `politics cancel {name}`."
         case Reason.FAILING if row.lease.has_runs:
+            if row.each and row.each.many_fail and not row.named:
+                name = quote(row.each.name)
             if command := repair_command(row):
                 return f"Run `politics pause {name}` until the cause is fixed, and then `{command}`."
             return f"Run `politics pause {name}` until the cause is fixed."

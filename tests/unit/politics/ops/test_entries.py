@@ -151,6 +151,12 @@ def test_a_broken_source_is_a_warning_that_names_the_process():
     assert {name: row.reasons for name, row in rows.items() if row.problems} == {SOURCE: {"source"}}
     status, text = check(rows)
     assert (status, "web1:7" in text) == (Status.WARNING, True)
+    status, text = check(poll(*entries(30, due=NOW - 120), obstacles=parse_obstacles(announced)))
+    assert (status, text.startswith(SOURCE)) == (Status.CRITICAL, True)
+
+
+def test_many_failing_entries_are_paused_with_one_command():
+    assert "`politics pause shop/report`" in check(poll(*entries(30, **FAILING)))[1]
 
 
 @pytest.mark.parametrize(("paused", "reasons"), [(False, ["failing"]), (True, ["failed", "paused"])])
