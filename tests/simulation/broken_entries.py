@@ -19,6 +19,7 @@ EDITS = ("edit", "toggle")
 OUTAGES = ("edit", "toggle", "outage")
 LOST_SOURCES = ("lose source", *["none"] * 5)
 DOWNTIMES = ("kill all", "none", "none")
+LATER_DOWNTIMES = ("edit and kill all", *["none"] * 5)
 RETURNS = ("return", *["none"] * 5)
 ISOLATIONS = ("isolate", *["none"] * 5)
 """`none` injects nothing, which gives an edit the time to settle."""
@@ -78,8 +79,9 @@ CAUGHT = (
     ),
     entry_breakage(
         "the record does not say when an edit began",
-        EDITS,
+        LATER_DOWNTIMES,
         (Timeline, "account_for_edits", lambda _timeline, known: known),
+        first=10,
     ),
     entry_breakage("only the last edit counts", OUTAGES, (Versions, "after_learning", keeps_two_versions), first=1),
     entry_breakage(

@@ -9,7 +9,7 @@ Additional invariants:
 - No tick of an entry starts twice without `takeover`.
 - No past tick: at the time of a tick that runs, the source or some process's last answer had a schedule with it.
 - A withdrawn schedule stops, although a process that has lost its source still has it.
-- A tick runs if the source and every process had its schedule at the time.
+- A tick runs if the source and every live process had its schedule at the time.
 - Processes do not keep rewriting a record.
 
 The manual states some exceptions. They are in the methods whose names start with `_is_limit`.
@@ -112,6 +112,10 @@ class Write(NamedTuple):
     passed: int
     following: int | None
     is_retired: bool
+
+    @property
+    def has_caught_up(self) -> bool:
+        return self.following is not None and true_time(self.following) > self.at + MARGIN_SECONDS
 
 
 class EntryWorld(World):
@@ -278,15 +282,21 @@ class EntryWorld(World):
                 self.edit_all(within=long_seconds)
                 self.edit_all(within=long_seconds)
             case "kill all":
-                while self.workers:
-                    self.disturb(Fault(fault.at, "kill", 0, long_seconds))
+                self.kill_all(long_seconds)
                 self.edit_all(within=long_seconds)
+            case "edit and kill all":
+                self.edit_all(within=TTL)
+                self.after(LEARN_SECONDS, self.kill_all, 2 * long_seconds)
             case "return":
                 self.return_during_outage(fault, key)
             case "isolate":
                 self.isolate(fault, key)
             case _:
                 self.disturb(fault)
+
+    def kill_all(self, seconds: float) -> None:
+        while self.workers:
+            self.disturb(Fault(self.now, "kill", 0, seconds))
 
     def lose_source(self, process: Process, seconds: float) -> None:
         follower = self.followers[process]
@@ -357,7 +367,7 @@ class EntryWorld(World):
             for tick in ticks_between(version, version.saved_at, end):
                 at = true_time(tick)
                 moments = (at - MARGIN_SECONDS, at + MARGIN_SECONDS)
-                if any(self.answered(key, moment) != {version} for moment in moments):
+                if any(self.answered(key, moment) - {version} for moment in moments):
                     continue
                 self.required += 1
                 if tick in self.runs[key]:
@@ -412,7 +422,8 @@ class EntryWorld(World):
             return True
         # A process that has started since knows only the record's next tick.
         is_new = passing.follower.version_at(key, at - MARGIN_SECONDS) is None
-        is_recorded = has_record and earlier[-1].version == version
+        before = [write for write in earlier if write.at < at]
+        is_recorded = bool(before) and before[-1].version == version and before[-1].has_caught_up
         has_lost_data = any(at - SETTLE_SECONDS <= lost_at <= until for lost_at in self.data_losses)
         return is_new and (passing.version != version or not is_recorded or has_lost_data)
 
