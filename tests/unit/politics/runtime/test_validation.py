@@ -298,11 +298,15 @@ def test_each_option_is_a_documented_class_attribute(kind: type, options: type) 
     settings = {name: hint for part in kind.__mro__ for name, hint in inspect.get_annotations(part).items()}
     settings |= {"iteration_length": Duration, "timezone": Zone}  # declared as `Any`, for released programs
     for name, hint in get_type_hints(options).items():
+        assert f"\n    {name}: " in str(inspect.getdoc(kind)), f"say what {name} means in the class's docstring"
+        if name == "on_overrun":  # `read_on_overrun` says why the class must not have it
+            assert name not in settings
+            assert not hasattr(kind, name)
+            continue
         if name != "on_event":
             assert name in settings, f"declare {name} in the class too, with its default"
             assert hint == settings[name] | None
         assert hasattr(kind, name), f"give {name} a default in the class"
-        assert f"\n    {name}: " in str(inspect.getdoc(kind)), f"say what {name} means in the class's docstring"
 
 
 def test_mixing_slots_and_a_schedule_in_one_group_is_logged(
