@@ -221,7 +221,7 @@ class EntryWorld(World):
         version = follower.version_at(key, sent_at)
         self.writes[key].append(Write(self.now, follower, version, passed, following, is_retired(record)))
         recent = self.writes[key][-MAX_WRITES_PER_TICK:]
-        if len(recent) == MAX_WRITES_PER_TICK and recent[0].passed == passed:
+        if len(recent) == MAX_WRITES_PER_TICK and all(write.passed == passed for write in recent):
             self.violation = InvariantViolation(f"the record of {key} is rewritten without end, at {self.now:.3f}")
 
     # The application.
