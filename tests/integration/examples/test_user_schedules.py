@@ -124,7 +124,7 @@ def test_run_now_works_for_a_row_that_was_just_saved(old_store: str, monkeypatch
     command = (sys.executable, "-m", "politics", "run", "customers.jobs:jobs")
     with running(*command, env={"DJANGO_SETTINGS_MODULE": "customers.settings"}) as scheduler:
         scheduler.line("sending customer 1")
-        assert output_of("print(buttons.run_now(Customer.objects.create(cron='').id))") == ["True"]
+        assert output_of("print(buttons.run_now(Customer.objects.create(cron='').id))") == ["sent"]
         scheduler.line("sending customer 2")
 
 
