@@ -19,7 +19,7 @@ from politics.scheduling.each.source import ScheduleSource
 from politics.scheduling.each.values import ScheduleValue
 from politics.scheduling.job_definition import JobDefinition, checked_entry_job, checked_job
 from politics.worker.attempts import Retry, read_on_error
-from politics.worker.cron.each import SOURCE_KEY, source_job_name
+from politics.worker.cron.each import source_job_name
 from politics.worker.cron.policy import make_rules
 from politics.worker.cron.schedule import Every, Manual, Schedule, Zone, cron_schedule
 from politics.worker.options import CatchUp, OnError, OnFailover, OnOverrun, check_policies
@@ -204,16 +204,9 @@ class SchedulerDecorators(Daemon):
 
         def decorate(work: F) -> F:
             job = self._politics_choose_name(work, name)
-            source_job = check_name(source_job_name(job))
-            for other in self._politics_jobs:
-                _check_not_an_entry(other, job)
             entry_job = (schedule, checked_entry_job(self.group, job, work), *settings)
             self._politics_set_isolation(job, isolate_runs)
-            # The source's job is an ordinary manual job. Only its orders matter.
-            source_options = _Options(on_error="done", time_limit=None, isolate_runs=False)
-            self._politics_add(schedule, source_options._replace(name=f"{_job_name(work, name)}/{SOURCE_KEY}"))(_idle)
-            added = ScheduleSource(job, source, refresh_seconds, zone, entry_job)
-            self._politics_sources = {**self._politics_sources, source_job: added}
+            self._politics_add_source(ScheduleSource(job, source, refresh_seconds, zone, entry_job))
             return work
 
         return decorate
@@ -263,6 +256,16 @@ class SchedulerDecorators(Daemon):
             return work
 
         return decorate
+
+    def _politics_add_source(self, source: ScheduleSource) -> None:
+        """Register a source and its job. That is a manual job which does nothing: only its orders matter."""
+        for job in self._politics_jobs:
+            _check_not_an_entry(job, source.name)
+        source_job = source_job_name(source.name)
+        name = source_job.removeprefix(f"{self.group}/")
+        options = _Options(name=name, on_error="done", time_limit=None, isolate_runs=False)
+        self._politics_add(Manual(source.zone), options)(_idle)
+        self._politics_sources = {**self._politics_sources, source_job: source}
 
     def _politics_check_options(
         self, schedule: Schedule, options: _Options
