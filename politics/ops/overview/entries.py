@@ -1,6 +1,6 @@
 """Finds the entries of each `Scheduler.each` among the rows, so that they are judged together. Pure.
 
-No record says that it is an entry's. An entry is a job whose name lies under that of a source's job.
+No record says that it is an entry's. An entry is a job that is named like a source's job, but with a key.
 """
 
 from collections.abc import Iterable, Sequence

@@ -383,6 +383,6 @@ class History:
         """Serialize the groups and incidents for the dashboard."""
         groups = {f"group {group}": self.groups[group].to_json(now) for group in self.groups}
         rows = fixed_jobs_first(self.groups[group].row for group in sorted(self.groups))
-        # The page merges the incidents of entries, and they must not push out those of other groups.
+        # The page merges the incidents of entries, and they must not push out other groups' incidents.
         limit = MAX_INCIDENTS + sum(len(row.problems) for row in rows if row.is_entry and not row.folded)
         return {"groups": [row.group for row in rows], **self._incidents.to_json(now, limit), **groups}

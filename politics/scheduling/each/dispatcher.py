@@ -22,7 +22,7 @@ class EntryDispatcher(Dispatcher):
         arguments, options: as for `Dispatcher`.
     """
 
-    max_pass_seconds = 0.25  # a source can change thousands of jobs at once
+    max_pass_seconds = 0.25  # one answer of a source can change thousands of jobs
 
     def __init__(self, sources: Iterable[tuple[ScheduleSource, WrapWork]], *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)

@@ -58,7 +58,7 @@ class EntrySet:
         self.watches: dict[str, EntryWatch] = {}
         """The entries of the last answer. It is replaced, never changed in place, so any thread may read it."""
         self.job_list = JobListWriter(settings.register, source.name, {source_watch.name}, settings.clock, scheduler)
-        """With this list, commands treat the name of the `each` like that of a scheduler."""
+        """With this list, commands treat the `each` like a scheduler."""
         self._name = source.name
         self._definition = source.entry_job
         self._source_watch = source_watch
@@ -200,7 +200,7 @@ class EntrySet:
         before = len(self.watches)
         if removed >= MASS_REMOVAL_ENTRIES and 10 * removed >= before:
             message = (
-                "%s: %d of %d entries were removed at once. If the source cannot read all its rows, it must raise an "
+                "%s: one answer has removed %d of %d entries. If the source cannot read all its rows, it must raise an "
                 "error instead of returning some"
             )
             log.warning(message, self._name, removed, before)

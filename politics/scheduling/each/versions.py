@@ -1,6 +1,6 @@
 """Decides which schedule an entry follows, although processes see an edit at different times. Pure.
 
-The record holds no schedule, only the next tick of whoever wrote it. So a process *agrees* with the record if its own
+The record holds no schedule, only its last writer's next tick. So a process *agrees* with the record if its own
 schedule has that next tick, and the record is not retired. If they disagree, one of the two is out of date:
 
 - A process that has learned a version since it last agreed assumes that the record is. It writes its schedule. A
