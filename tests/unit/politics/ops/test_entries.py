@@ -17,8 +17,8 @@ from politics.ops.overview.incidents import MAX_INCIDENTS
 from politics.ops.overview.row import Row
 from politics.ops.overview.schedulers import with_processes
 from politics.ops.overview.timeline import History
-from politics.peers.obstacles import Obstacles, ObstacleTracker, parse_obstacles
-from politics.peers.peer import SchedulerPeer
+from politics.peers.obstacles import find_broken_sources
+from politics.peers.peer import SchedulerPeer, parse
 from politics.peers.timing import job_set_of
 from politics.worker.cron.schedule import NEVER_MS
 from politics.worker.slots import Failures
@@ -26,7 +26,6 @@ from tests.support.overview import idle_job
 
 NOW = 1_800_000_000.0
 SOURCE = "shop/report/_source"
-NO_OBSTACLES = Obstacles()
 RUNNING = {"state": LeaseState.LED, "holder": Process("web1", 7), "work": "running"}
 FAILING = {"failures": Failures(3, "KeyError"), "work": "failed", "succeeded": NOW - 86_400}
 MANUAL = {"due": NEVER_MS / 1000, "succeeded": 0.0, "work": "none"}
@@ -43,10 +42,11 @@ def entries(count, first=0, **fields):
     return [job(f"shop/report/{key}", **fields) for key in range(first, first + count)]
 
 
-def poll(*rows, names=(), source=MANUAL, deployed=(SOURCE, "shop/bill", "shop/zip"), obstacles=NO_OBSTACLES):
+def poll(*rows, names=(), source=MANUAL, deployed=(SOURCE, "shop/bill", "shop/zip"), broken=()):
     """Return these rows and the source's by name, as a poll finds them while one process has the `deployed` jobs."""
     job_set = job_set_of("shop/", dict.fromkeys(deployed, "@daily"))
-    process = SchedulerPeer("shop/", "a", "web1", 7, "one", _jobs=job_set, _obstacles=obstacles)
+    process = SchedulerPeer("shop/", "a", "web1", 7, "one", _jobs=job_set, _broken_sources=broken)
+    process = parse(process.properties())
     found = with_processes([*rows, job(SOURCE, **source)], {"shop": [process]}, sees_workers=True)
     found = with_each([replace(row, named=row.group in names) for row in found])
     return {row.group: row for row in with_folding(found, names)}
@@ -146,12 +146,12 @@ def test_a_deleted_each_is_orphaned_once_and_can_be_forgotten_at_once():
 
 
 def test_a_broken_source_is_a_warning_that_names_the_process():
-    announced = ObstacleTracker().check({SOURCE: Observation(None, 0.0, False, source_problem=True)}, 0.0).properties()
-    rows = poll(job("shop/bill"), *entries(2), obstacles=parse_obstacles(announced))
+    broken = find_broken_sources({SOURCE: Observation(None, source_problem=True), "shop/bill": Observation(None)})
+    rows = poll(job("shop/bill"), *entries(2), broken=broken)
     assert {name: row.reasons for name, row in rows.items() if row.problems} == {SOURCE: {"source"}}
     status, text = check(rows)
     assert (status, "web1:7" in text) == (Status.WARNING, True)
-    status, text = check(poll(*entries(30, due=NOW - 120), obstacles=parse_obstacles(announced)))
+    status, text = check(poll(*entries(30, due=NOW - 120), broken=broken))
     assert (status, text.startswith(SOURCE)) == (Status.CRITICAL, True)
 
 
