@@ -123,11 +123,9 @@ class EntryWatch(JobWatch):
         # 3. Stand by, or make sure that the record gets our schedule.
         if self._stands_by:
             return replace(assignment, run=False, needs_write=False)
-        if known and self._versions.disagrees(known, is_retired=retired):
-            # There is nothing to write while a tick from before the edit still waits for its jitter.
-            planned = assignment.state
-            if (planned.passed, planned.following) != (known.passed, known.following):
-                return replace(assignment, needs_write=True)
+        planned = assignment.state
+        if known and (planned.passed, planned.following) != (known.passed, known.following):
+            return replace(assignment, needs_write=True)
         return assignment
 
     @property

@@ -50,7 +50,9 @@ class Versions:
         """Forget the versions once the record agrees, and no tick from before the last edit is left to run."""
         if not self.unrecorded or known is None or self.disagrees(known, is_retired=is_retired):
             return self
-        if known.following is not None and known.following > self.unrecorded[-1].since:
+        # The record also agrees if an edit has been undone since. The versions then have other ticks than it names.
+        is_undone = not _has_next_tick_of(known, self.to_follow(known, is_retired=False))
+        if known.following is not None and known.following > self.unrecorded[-1].since and not is_undone:
             return replace(self, unrecorded=())
         return self
 

@@ -116,6 +116,23 @@ def test_edits_during_an_outage_apply_from_their_own_times(shop, fake_store):
     assert shop.runs == {"changed": [10, 20, 27, 36, 45, 54], "toggled": [10, 20, 50], "added": [30, 40, 50]}
 
 
+def test_tick_that_was_withdrawn_and_restored_during_an_outage_is_not_left_due(shop, fake_store):
+    shop.rows = {7: "1 0 * * *"}
+    first = shop.start()
+    shop.until(50)
+    fake_store.cut()
+    shop.rows = {7: None}
+    shop.until(65)
+    shop.rows = {7: "1 0 * * *"}
+    shop.until(70)
+    fake_store.heal()
+    shop.until(80)
+    first.stop()
+    shop.start()
+    shop.until(90)
+    assert not shop.runs
+
+
 def test_row_that_was_deleted_during_a_downtime_is_retired(shop):
     shop.rows = {"kept": 10, "deleted": 10}
     first = shop.start()

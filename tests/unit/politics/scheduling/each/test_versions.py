@@ -92,6 +92,19 @@ def test_versions_are_kept_until_the_record_has_caught_up(known, is_retired, is_
     assert bool(versions.after_reading(known, is_retired=is_retired).unrecorded) == is_kept
 
 
+def test_ticks_of_an_edit_that_was_undone_before_any_write_are_kept():
+    daily = Every(86_400)
+    known = recorded(0, 86_400)
+    versions = settled(daily).after_learning(OLD, 5000).after_learning(daily, 25_000)
+    assert ticks_after(known, versions.after_reading(known, is_retired=False))[:3] == [10, 20, 86_400]
+
+
+def test_ticks_that_such_an_edit_has_withdrawn_stay_withdrawn():
+    known = recorded(0, 10)
+    versions = settled(OLD).after_learning(Manual(), 5000).after_learning(OLD, 25_000)
+    assert ticks_after(known, versions.after_reading(known, is_retired=False))[:2] == [30, 40]
+
+
 def test_time_up_to_the_edit_is_accounted_for_once_its_ticks_have_run():
     timeline = settled(OLD).after_learning(NEW, 15_000).to_follow(recorded(0, 10), is_retired=False)
     assert timeline.account_for_edits(recorded(0, 10)).passed == 0
