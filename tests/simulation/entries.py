@@ -38,7 +38,7 @@ from election.renewer import LeaseRenewer
 from politics import Scheduler, Term
 from politics.scheduling.each.dispatcher import EntryDispatcher
 from politics.scheduling.each.removal import retire_entries
-from politics.worker.cron.job_list import JobListWriter
+from politics.worker.cron.job_list import RECHECK_SECONDS, JobListWriter
 from politics.worker.cron.state import read_note
 from tests.simulation.store import DRIFT, TTL
 from tests.simulation.threads import Event, Process, SimClock, Threading, simulate
@@ -390,11 +390,19 @@ class EntryWorld(World):
         for earlier, write in zip(self.writes[key], self.writes[key][1:], strict=False):
             if write.at < true_time(tick) or earlier.passed >= tick:
                 continue
-            seen = {rows[key] for received_at, rows in write.follower.answers if received_at <= write.at}
+            # A process forgets what it has seen of an entry once that is retired.
+            retirements = [other.at for other in self.writes[key] if other.is_retired and other.at < earlier.at]
+            since = max(retirements, default=0.0)
+            seen = {rows[key] for received_at, rows in write.follower.answers if since <= received_at <= write.at}
             next_ticks = [next_tick(version, earlier.passed) for version in seen if version.has(tick)]
-            if earlier.version not in seen and earlier.following in next_ticks:
+            if earlier.following in next_ticks and not {earlier.version, version_of_next_tick(key, earlier)} <= seen:
                 return True
         return False
+
+    def _is_limit_lost_removal(self, version: Version, at: float) -> bool:
+        """If the store loses a retired record, the others notice only at their next check of the list of jobs."""
+        since = max(version.saved_at, at - RECHECK_SECONDS - SETTLE_SECONDS)
+        return version.interval_ms == ABSENT and any(since < lost_at < at for lost_at in self.data_losses)
 
     def _is_limit_lost_tick(self, key: str, tick: int, version: Version, passing: Write | None) -> bool:
         """Return whether a tick was dropped for a stated reason. `passing` is the write that moved past it."""
@@ -415,6 +423,8 @@ class EntryWorld(World):
         recorded_at = next((write.at for write in writes if write.version >= version), math.inf)
         if any(write.version < version and write.at > recorded_at for write in writes):
             return True
+        if any(write.is_retired and write.at > version.saved_at for write in writes):  # likewise for a late removal
+            return True
         # An entry without a record begins at most a lease and the assumed skew before its first election.
         earlier = [write for write in self.writes[key] if write.at < passing.at]
         has_record = bool(earlier) and earlier[-1].following is not None
@@ -422,7 +432,7 @@ class EntryWorld(World):
             return True
         # A process that has started since knows only the record's next tick.
         is_new = passing.follower.version_at(key, at - MARGIN_SECONDS) is None
-        before = [write for write in earlier if write.at < at]
+        before = [write for write in earlier if write.at < at - MARGIN_SECONDS]
         is_recorded = bool(before) and before[-1].version == version and before[-1].has_caught_up
         has_lost_data = any(at - SETTLE_SECONDS <= lost_at <= until for lost_at in self.data_losses)
         return is_new and (passing.version != version or not is_recorded or has_lost_data)
@@ -453,7 +463,15 @@ class EntryWorld(World):
         without_source = {follower for start, end, follower in self.source_losses if start < at and end > since}
         has_source = any(f.version_at(key, since) and f not in without_source for f in self.followers.values())
         is_calm = not any(start < at + TTL and end > since for start, end in self.troubles)
-        return has_source and is_calm and self.saved_version(key, at + TTL).saved_at < since
+        version = self.saved_version(key, at + TTL)
+        return has_source and is_calm and version.saved_at < since and not self._is_limit_lost_removal(version, at)
+
+
+def version_of_next_tick(key: str, write: Write) -> Version | None:
+    """Return the version from which a write has its next tick. If that tick is overdue, it may be an earlier one."""
+    if write.following is None or true_time(write.following) >= write.at:
+        return write.version
+    return write.follower.version_at(key, true_time(write.following))
 
 
 def true_time(tick: int) -> float:
