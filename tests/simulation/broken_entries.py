@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from election.record import Record
 from politics.scheduling.each.entry_watch import EntryWatch
 from politics.scheduling.each.versions import Versions
 from politics.worker.cron import ticks
@@ -62,6 +63,10 @@ def starts_from_the_first_version(self: Versions, known: Tick | None, *, is_reti
     if self.unrecorded and not is_retired:
         return Timeline(self.unrecorded)
     return _to_follow(self, known, is_retired=is_retired)
+
+
+def ignores_the_time_of_removal(self: EntryWatch, _record: Record) -> bool:
+    return not self._versions.unrecorded
 
 
 def skips_overruns(tick: Tick, work: str, rules: TickPolicy, started_at: int, wall: int) -> ticks.TickTurn:
@@ -124,6 +129,12 @@ CAUGHT = (
         ISOLATIONS,
         (Versions, "after_removal", lambda versions, _removed_ms: _after_removal(versions, 0)),
         first=1,
+    ),
+    entry_breakage(
+        "a removal is mistaken for `politics forget`",
+        LOST_SOURCES,
+        (EntryWatch, "_is_forgotten_in_use", ignores_the_time_of_removal),
+        first=11,
     ),
     entry_breakage('on_overrun="catch_up" skips ticks', EDITS, (ticks, "ended", skips_overruns), first=1),
 )

@@ -11,7 +11,7 @@ from election.term import Note
 from politics.scheduling.each.versions import Versions
 from politics.scheduling.job_watch import JobWatch, ScheduledJob, WatchSettings
 from politics.worker.agenda import RESUMED, Assignment
-from politics.worker.cron.each import removal_ms
+from politics.worker.cron.each import REMOVED, removal_ms
 from politics.worker.cron.schedule import Manual, Schedule
 
 LASTING_DISPUTE_MS = 60_000
@@ -43,6 +43,8 @@ class EntryWatch(JobWatch):
         self._is_removed = False
         self._versions = Versions.first(job.rules.schedule, learned_ms)
         self._source_orders = source_orders
+        self._past_removal: object = None
+        """The order `removed` when the record was last seen in use. It outlasts the absence that it dates."""
         self._report_dispute_ms: float | None = None
         """From when on `overrule` reports a dispute about the current schedule. None before the first dispute."""
         self.agenda.start_waiting()
@@ -91,6 +93,8 @@ class EntryWatch(JobWatch):
         """See `JobWatch.plan`. A retired record first cancels the versions from before the removal."""
         if view.record and is_retired(view.record):
             self._versions = self._versions.after_removal(removal_ms(view.record) or 0)  # `politics forget` has no time
+        elif view.record:
+            self._past_removal = view.record.orders.get(REMOVED)
         return super().plan(view, reserve_room, now)
 
     def _view_for_agenda(self, view: View) -> View:
@@ -111,7 +115,7 @@ class EntryWatch(JobWatch):
     def _assign(self, view: View) -> Assignment:
         # 1. Compare the record with our versions.
         known = self.agenda.last_tick
-        retired = view.record is not None and is_retired(view.record)
+        retired = view.record is not None and is_retired(view.record) and not self._is_forgotten_in_use(view.record)
         self._versions = self._versions.after_reading(known, is_retired=retired)
         self.is_disputed = self._versions.is_disputed(known, is_retired=retired)
 
@@ -127,6 +131,13 @@ class EntryWatch(JobWatch):
         if known and (planned.passed, planned.following) != (known.passed, known.following):
             return replace(assignment, needs_write=True)
         return assignment
+
+    def _is_forgotten_in_use(self, record: Record) -> bool:
+        """Return whether it was `politics forget` that retired a record with which this process agreed.
+
+        A removal would have written a new time. So no source has dropped the entry, and it continues like a fixed job.
+        """
+        return not self._versions.unrecorded and record.orders.get(REMOVED) == self._past_removal
 
     @property
     def _stands_by(self) -> bool:

@@ -9,7 +9,9 @@ import threading
 import pytest
 
 from election import look
+from election.record import is_retired
 from politics import Group, Scheduler
+from politics.ops.overview.control import retire_all
 from politics.runtime.daemon import life_cycle_of
 from politics.scheduling.each import entry_set, rows
 from politics.worker.cron.each import removal_ms
@@ -50,6 +52,11 @@ class Shop:
 
     def is_removed(self, key):
         return removal_ms(look(self.store, f"shop/report/{key}")) is not None
+
+    def forget(self, key):
+        """Retire a record as `politics forget` does."""
+        name = f"shop/report/{key}"
+        retire_all(self.store, {name: look(self.store, name).fence})
 
 
 @pytest.fixture
@@ -159,6 +166,62 @@ def test_running_tick_of_a_removed_entry_finishes(shop, fake_store):
     assert finished == [True]
     assert shop.is_removed(7)
     assert list(jobs.jobs) == [SOURCE_JOB]
+
+
+@pytest.mark.parametrize("was_removed_before", [False, True])
+def test_forgetting_an_entry_in_use_costs_no_tick(shop, was_removed_before):
+    shop.rows = {7: 10}
+    shop.start(refresh=60)
+    shop.start(refresh=60)
+    shop.until(55)
+    if was_removed_before:
+        shop.rows = {}
+    shop.until(115)
+    shop.rows = {7: 10}
+    shop.until(145)
+    shop.runs.clear()
+    shop.forget(7)
+    shop.until(175)
+    assert shop.runs == {7: [150, 160, 170]}
+
+
+@pytest.mark.parametrize("schedule", [None, "0 9 * * *"])
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_forgotten_entry_in_use_is_monitored_again_before_its_next_tick(shop, schedule, is_paused):
+    shop.rows = {7: schedule}
+    shop.start(refresh=60)
+    shop.until(15)
+    if is_paused:
+        Group("shop/report").pause()
+    shop.forget(7)
+    shop.until(20)
+    assert not is_retired(look(shop.store, "shop/report/7"))
+    assert not shop.runs
+
+
+def test_forgetting_a_removed_entry_does_not_revive_it_in_a_process_without_its_source(shop):
+    shop.rows = {7: 10}
+    answers = [shop.rows]
+    shop.start(lambda: answers.pop() if answers else database_is_down())
+    shop.start()
+    shop.until(15)
+    shop.rows = {}
+    shop.until(25)
+    shop.forget(7)
+    shop.until(55)
+    assert shop.runs == {7: [10]}
+
+
+def test_forgotten_entry_has_no_ticks_before_it_is_deployed_again(shop):
+    shop.rows = {7: 10}
+    first = shop.start()
+    shop.until(15)
+    first.stop()
+    shop.forget(7)
+    shop.until(45)
+    shop.start()
+    shop.until(55)
+    assert shop.runs == {7: [10, 50]}
 
 
 def test_new_row_with_at_start_runs_immediately(shop):
