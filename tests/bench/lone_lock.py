@@ -4,8 +4,9 @@ import os
 import statistics
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 from tests.bench import sized
 from tests.bench.election import Row
@@ -21,6 +22,8 @@ AIM = "<= 1.05"
 TURNS = sized(40, 1)
 LOCKS_PER_TURN = sized(100, 2)
 
+Costs = dict[str, float]
+
 
 def start(packages: Path, url: str) -> subprocess.Popen[str]:
     command = [sys.executable, "-P", str(PROGRAM), url, str(TTL_SECONDS)]
@@ -28,7 +31,7 @@ def start(packages: Path, url: str) -> subprocess.Popen[str]:
     return subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
-def seconds_per_lock(process: subprocess.Popen[str]) -> dict[str, float]:
+def seconds_per_lock(process: subprocess.Popen[str]) -> Costs:
     assert process.stdin is not None
     assert process.stdout is not None
     print(LOCKS_PER_TURN, file=process.stdin, flush=True)
@@ -36,13 +39,21 @@ def seconds_per_lock(process: subprocess.Popen[str]) -> dict[str, float]:
     return {"CPU": cpu / LOCKS_PER_TURN, "time": wall / LOCKS_PER_TURN}
 
 
+def take_turns(new_server: Callable[[], Any], leader: Path, follower: Path) -> list[tuple[Costs, Costs]]:
+    with new_server() as server, start(leader, server.url) as first, start(follower, server.url) as second:
+        turns = [(seconds_per_lock(first), seconds_per_lock(second)) for _ in range(TURNS + 1)]
+    return turns[1:]  # the first turn waits for one lease
+
+
 def rows() -> Iterator[Row]:
     released = packages_of(RELEASED[-1])
     for store, new_server in {"redis": RedisServer, "memcached": Memcached, "postgresql": PostgreSQLServer}.items():
-        with new_server() as server, start(ROOT, server.url) as new, start(released, server.url) as old:
-            # The first turn waits for one lease.
-            _first, *turns = [(seconds_per_lock(new), seconds_per_lock(old)) for _ in range(TURNS + 1)]
+        # On PostgreSQL, the process that goes first is slower even beside the same release, so each goes first once.
+        leading = take_turns(new_server, ROOT, released)
+        following = [(ours, theirs) for theirs, ours in take_turns(new_server, released, ROOT)]
         for cost in ("CPU", "time"):
-            seconds = statistics.median(ours[cost] for ours, _theirs in turns)
-            ratio = statistics.median(ours[cost] / theirs[cost] for ours, theirs in turns)
+            seconds = statistics.median(ours[cost] for ours, _theirs in leading + following)
+            ratio = statistics.geometric_mean(
+                statistics.median(ours[cost] / theirs[cost] for ours, theirs in turns) for turns in (leading, following)
+            )
             yield f"{store}: {cost} of a lone lock / last release", f"{seconds * 1000:.2f} ms", f"{ratio:.2f}", AIM
