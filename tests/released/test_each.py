@@ -165,7 +165,7 @@ def test_old_commands_control_entries_and_keep_a_removal(shop):
 @pytest.mark.nightly
 def test_old_scheduler_shares_its_jobs_and_leaves_the_entries_alone(shop):
     old = shop.start(OLD)
-    old.line("bill")
+    until(lambda: ticks("bill", old))
     new = shop.start(NEW, EACH_AND_MANUAL)
     new.line("report a")
     assert shop.group("rebuild").trigger().wait(DEADLINE).ok
@@ -181,7 +181,7 @@ def test_old_scheduler_shares_its_jobs_and_leaves_the_entries_alone(shop):
 @pytest.mark.nightly
 def test_old_job_becomes_manual_and_back(shop):
     old = shop.start(OLD, TIMED_REBUILD)
-    old.line("rebuild ")
+    until(lambda: ticks("rebuild", old))
     assert old.stop() == 0
 
     new = shop.start(NEW, EACH_AND_MANUAL)
@@ -208,7 +208,8 @@ def test_rollback_leaves_a_healthy_scheduler(shop, commands):
         until(lambda: all(removal_ms(shop.record(f"report/{key}")) for key in "abc"))
     assert new.stop() == 0
 
-    shop.start(OLD).line("bill")
+    old = shop.start(OLD)
+    until(lambda: ticks("bill", old))
     for job in ("report" if commands == NEW else "report/_source", "rebuild"):
         status, output = shop.command(commands, "forget", job, "--yes")
         assert status == 0, output
