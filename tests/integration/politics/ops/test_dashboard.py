@@ -3,7 +3,6 @@
 import contextlib
 import os
 import re
-import shutil
 import signal
 import socket
 import sys
@@ -13,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
+from playwright.sync_api import Browser, Page, Route, expect
 
 from discovery import Registry
 from election import open_register
@@ -30,6 +29,7 @@ from politics.peers.peer import Peer
 from politics.worker.cron.schedule import NEVER_MS
 from politics.worker.slots import Failures
 from tests.support import commands
+from tests.support.browser import chromium
 from tests.support.harness import MakeStage
 from tests.support.overview import HANDED_OVER, Sample, idle_job, leave_locks, row, run, two_stores
 from tests.support.processes import Process, free_port, running
@@ -42,7 +42,6 @@ pytestmark = [pytest.mark.nightly, pytest.mark.xdist_group("browser")]  # only o
 POLITICS = Path(sys.executable).with_name("politics")
 TOKEN = "an operator's token"
 NARROW, WIDE = {"width": 390, "height": 844}, {"width": 1280, "height": 720}
-QUIET = ["--disable-background-networking", "--disable-component-update", "--no-first-run"]
 NO_DISCOVERY = {"POLITICS_INTERFACES": "203.0.113.1"}  # hides the workers of other tests
 
 expect.set_options(timeout=1000 * DEADLINE)
@@ -52,11 +51,8 @@ Visit = Callable[..., Page]
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    path = shutil.which("chromium")
-    assert path, "install chromium: make tools"
-    options: Any = {"executable_path": path, "args": QUIET, "timeout": 1000 * DEADLINE}
-    with sync_playwright() as playwright, playwright.chromium.launch(**options) as chromium:
-        yield chromium
+    with chromium() as started:
+        yield started
 
 
 @pytest.fixture(scope="module")
