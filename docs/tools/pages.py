@@ -40,13 +40,10 @@ class SourceFile(File):
 
     @property
     def content_string(self) -> str:
-        """The page's Markdown. It ranks below the guides in search."""
+        """The page's Markdown. It is left out of search, where words in code would outrank the guides."""
         path = Path(self.src_dir, self.src_uri)
         code = f"~~~~~~ {path.suffix.removeprefix('.')}\n{path.read_text(encoding='utf-8')}\n~~~~~~"
-        search = "boost: 0.3"
-        if self.src_uri.startswith(("politics/", "election/", "discovery/")):
-            search = "exclude: true"  # the API reference has the same text
-        return f"---\nsearch: {{{search}}}\n---\n# {self.src_uri}\n\n{code}\n"
+        return f"---\nsearch: {{exclude: true}}\n---\n# {self.src_uri}\n\n{code}\n"
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
