@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
-from politics import Registry, Scheduler, run_history
+from discovery.errors import NoSuchObject
+from discovery.remote import by_reference
+from politics import Registry, Scheduler, ServiceOnLoan, run_history
 from tests.support.documentation import blocks
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE, until
@@ -75,6 +77,43 @@ def test_printers_are_lent_in_turn_and_a_busy_one_is_refused(
     assert {first.split()[-1], second.split()[-1]} == {"ipp://127.0.0.1/P1", "ipp://127.0.0.1/P2"}
     assert refused == "the printer is busy"
     assert any(line.startswith("P3 station 4 ") for line in holders)
+
+
+def test_only_the_current_borrower_can_move_the_plotter(registry: Registry, capsys: pytest.CaptureFixture[str]) -> None:
+    guide = define("".join(blocks(ROOT / "docs/borrowing.md")))
+    guide["offer_plotter"](registry)
+    without_loan = registry.find("Plotter", timeout=DEADLINE)
+    guide["move_pen"](registry)
+    assert capsys.readouterr().out == "10\n"
+    with registry.borrow("Plotter", timeout=DEADLINE) as former:
+        pass
+    with registry.borrow("Plotter", timeout=DEADLINE, holder="next") as current:
+        with pytest.raises(NoSuchObject):
+            former.move("x", 100)
+        with pytest.raises(ServiceOnLoan):
+            without_loan.move("x", 100)
+        assert current.move("x", 1) == 11
+
+
+def test_part_of_a_device_can_still_be_called_during_the_next_loan(registry: Registry) -> None:
+    """The limit that the guide states beside the plotter."""
+    moves = []
+
+    @by_reference
+    class Axis:
+        def move(self, steps: int) -> None:
+            moves.append(steps)
+
+    class Plotter:
+        def axis(self) -> Axis:
+            return Axis()
+
+    registry.register("Plotter", Plotter(), device="A1")
+    with registry.borrow("Plotter", timeout=DEADLINE) as former:
+        axis = former.axis()
+    with registry.borrow("Plotter", timeout=DEADLINE, holder="next"):
+        axis.move(100)
+    assert moves == [100]
 
 
 def test_only_failed_runs_are_printed(old_store: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -88,6 +88,11 @@ def test_proxy_can_be_copied_but_pickling_it_says_to_pass_the_url(old_store: str
                 pickle.dumps(value)
 
 
+def test_listed_provider_can_be_called_at_its_own_address(old_store: str) -> None:
+    with serving(recipe("CENTS =").partition("if __name__")[0], old_store):
+        assert client_output(recipe("def ask_every_provider"), "ask_every_provider(registry)", old_store) == "40"
+
+
 def test_client_catches_an_exception_that_is_passed_by_value(old_store: str) -> None:
     code = recipe("class SoldOut")
     with serving(code, old_store):
