@@ -1,8 +1,11 @@
 """The code of docs/user-schedules.md runs in a Django application, and does what the page says."""
 
 import json
+import runpy
 import sys
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -11,7 +14,7 @@ from tests.support.processes import ROOT, run, running
 
 pytest.importorskip("django", reason="Django comes with the dev extra: make test-all")
 
-MODULES = ("jobs", "settings_page", "buttons", "manual_jobs", "sweeping")
+MODULES = ("jobs", "settings_page", "buttons", "manual_jobs", "sweeping", "start_dates")
 """Our names for the page's blocks, in their order."""
 
 APPLICATION = {
@@ -166,3 +169,23 @@ print(Report.objects.get().next_run.day)
 def test_sweep_sends_schedules_start_dates_and_one_offs_and_keeps_an_edit() -> None:
     sent = ["1 01 08:00", "5 01 09:00", "3 02 05:00", "1 02 08:00", "1 03 08:00", "2 03 08:00"]
     assert output_of(SWEEPS) == [*sent, "editing a row while it is sent", "20"]
+
+
+def first_run_at_nine(start: datetime) -> datetime:
+    """Return the page's `next_run` for a daily report at 09:00 in Berlin."""
+    first_run = runpy.run_path("customers/start_dates.py")["first_run"]
+    return first_run("0 9 * * *", "Europe/Berlin", start)
+
+
+@pytest.mark.parametrize(("seconds_after_tick", "days_later"), [(-1, 0), (0, 0), (1, 1)])
+def test_first_run_is_the_first_tick_at_or_after_the_start(seconds_after_tick: int, days_later: int) -> None:
+    tick = datetime(2100, 1, 4, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+    start = tick + timedelta(seconds=seconds_after_tick)
+    assert first_run_at_nine(start) == tick + timedelta(days=days_later)
+
+
+def test_row_that_is_saved_after_its_start_waits_for_its_next_tick() -> None:
+    saved = datetime.now(UTC)
+    next_run = first_run_at_nine(saved - timedelta(weeks=3))
+    longest_day = timedelta(hours=25)
+    assert saved < next_run <= datetime.now(UTC) + longest_day
