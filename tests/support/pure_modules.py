@@ -36,6 +36,7 @@ PURE = {
         "politics/_compat/pickles.py",
         "politics/health/divided_work.py",
         "politics/health/each.py",
+        "politics/health/entry_counts.py",
         "politics/health/readiness.py",
         "politics/health/recent_run.py",
         "politics/health/status.py",

@@ -120,3 +120,20 @@ class HintCounter:
 
 def with_prefix(url, prefix):
     return f"{url}{'&' if '?' in url else '?'}prefix={prefix}"
+
+
+class TwoServers(Register):
+    """Keeps the leases that `is_on_second` selects on another server."""
+
+    def __init__(self, store, is_on_second):
+        self._servers = [store.link(), store.link()]
+        self._is_on_second = is_on_second
+
+    def shard(self, name):
+        return self._servers[self._is_on_second(name)]
+
+    def read(self, name):
+        return self.shard(name).read(name)
+
+    def swap(self, name, data, expected):
+        return self.shard(name).swap(name, data, expected)

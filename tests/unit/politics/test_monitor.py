@@ -236,3 +236,20 @@ def test_multiprocess_mode_of_prometheus_client_sees_each_series_once(tmp_path):
     assert [line for line in lines if line.startswith("politics_is_leader")] == ['politics_is_leader{group="mail"} 1.0']
     assert [line for line in lines if line.startswith("politics_terms")] == ['politics_terms_total{group="mail"} 1.0']
     assert not [*tmp_path.glob("*.db")], "prometheus_client keeps these files, and their memory, for good"
+
+
+def test_server_is_impaired_only_if_all_its_processes_are(store):
+    def process(schedule):
+        jobs = Scheduler("shop", store=store, announce=False)
+        jobs.each(lambda: {1: schedule, 2: schedule}, name="report")(print)
+        return jobs, Monitor(jobs)
+
+    healthy, healthy_monitor = process("@daily")
+    broken, broken_monitor = process("0 25 * * *")
+    with broken:
+        until(lambda: value(broken_monitor, "problem", reason="impaired"))
+        with healthy:
+            until(lambda: not value(broken_monitor, "problem", reason="impaired"))
+            until(lambda: value(healthy_monitor, "problem", reason="source"))
+            assert not value(healthy_monitor, "problem", reason="impaired")
+        until(lambda: value(broken_monitor, "problem", reason="impaired"))

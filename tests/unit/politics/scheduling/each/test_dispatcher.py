@@ -4,25 +4,8 @@ import itertools
 
 import pytest
 
-from election import Register
 from politics import Scheduler
-
-
-class TwoServers(Register):
-    """Keeps the leases that `is_on_second` selects on another server."""
-
-    def __init__(self, store, is_on_second):
-        self._servers = [store.link(), store.link()]
-        self._is_on_second = is_on_second
-
-    def shard(self, name):
-        return self._servers[self._is_on_second(name)]
-
-    def read(self, name):
-        return self.shard(name).read(name)
-
-    def swap(self, name, data, expected):
-        return self.shard(name).swap(name, data, expected)
+from tests.support.registers import TwoServers
 
 
 @pytest.fixture

@@ -86,3 +86,9 @@ def test_most_entries_fit_into_the_list_of_jobs():
 )
 def test_only_the_largest_sources_are_cut(totals, running):
     assert [min(total, limit_per_source(totals)) for total in totals] == running
+
+
+@pytest.mark.parametrize("blank", [None, "", " ", 0, [], {}, ("", "UTC"), ["", None], (None, "Mars")], ids=repr)
+def test_blank_rows_do_not_count_as_invalid(blank):
+    rows = {1: blank, ("acme", 1): blank, 2: "8am", ("acme", 2): 60, 3: 60}
+    assert parse(rows).invalid == parse(rows, previous=parse(rows)).invalid == 2
