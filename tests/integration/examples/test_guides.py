@@ -233,6 +233,11 @@ class TestSchedules:
             assert "no answer" in page.send_orders_now()
 
 
+def leave_dead_holder(test: Rehearsal, name: str) -> None:
+    """Take a lock as another process would, and never renew it."""
+    Candidate(test.store.link(), name, renew_with=lambda *_: None).campaign()
+
+
 class TestLocks:
     def test_wait_ends_at_the_timeout(self, test: Rehearsal) -> None:
         page = recipe("locks", "Limit the wait")
@@ -270,7 +275,7 @@ class TestLocks:
         page = recipe("locks", "Skip the work if the lock is held")
         page.warehouse = Mock()
         if cause == "dead holder":
-            Candidate(test.store.link(), "stock", renew_with=lambda *_: None).campaign()  # as in another process
+            leave_dead_holder(test, "stock")
             test.clock.advance(60)
         else:
             test.store.restart()
@@ -278,6 +283,46 @@ class TestLocks:
         page.send_orders()
         assert test.clock.now() - started == pytest.approx(10, abs=1)
         page.warehouse.send.assert_called_once()
+
+    @pytest.mark.parametrize(("takeover", "expected"), [(False, []), (True, ["writing the bills"])])
+    def test_only_a_rerun_waits_for_a_holder_that_has_just_died(
+        self, test: Rehearsal, takeover: bool, expected: list[str]
+    ) -> None:
+        page = recipe("locks", "Wait for the lock in a rerun")
+        leave_dead_holder(test, "billing")
+        page.bill(FakeTerm(takeover=takeover))
+        assert printed(page) == expected
+
+    def test_rerun_fails_if_a_live_holder_keeps_the_lock(self, test: Rehearsal) -> None:
+        page = recipe("locks", "Wait for the lock in a rerun")
+        holder = Lock("billing").acquire()
+        with pytest.raises(NotElected, match="billing"):
+            page.bill(FakeTerm(takeover=True))
+        holder.resign()
+        page.bill(FakeTerm())
+        assert printed(page) == ["writing the bills"]
+
+    @pytest.mark.parametrize(("seconds_since_crash", "is_freed"), [(0, False), (11, True)])
+    def test_strict_wait_frees_a_lock_only_if_the_crash_is_a_ttl_old(
+        self, test: Rehearsal, seconds_since_crash: int, is_freed: bool
+    ) -> None:
+        page = recipe("locks", "Limit the wait")
+        leave_dead_holder(test, "stock")
+        test.clock.advance(seconds_since_crash)
+        assert "busy" in page.reserve("apple")
+        test.clock.advance(30)
+        other_process = Candidate(test.store.link(), "stock", renew_with=lambda *_: None)
+        assert (other_process.attempt() is not None) == is_freed
+
+    def test_strict_wait_fails_for_a_free_lock_whenever_the_store_has_lost_it(self, test: Rehearsal) -> None:
+        page = recipe("locks", "Limit the wait")
+        for _ in range(3):
+            test.store.restart()
+            assert "busy" in page.reserve("apple")
+            test.clock.advance(60)
+        test.store.restart()
+        with Lock("stock", timeout=5) as stock:
+            assert stock.valid
 
     def test_two_jobs_that_are_due_together_take_turns(self, test: Rehearsal) -> None:
         page = recipe("locks", "Keep two jobs from overlapping")
