@@ -1,0 +1,68 @@
+"""Brief commands do little work at start-up. Each test needs a new interpreter, which has imported nothing yet."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.waiting import DEADLINE
+
+pytestmark = pytest.mark.slow
+
+
+def run_fresh(program: str, *words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, "-c", program, *words], capture_output=True, text=True, timeout=DEADLINE)
+
+
+@pytest.mark.parametrize(
+    ("command", "unused"),
+    [
+        ("lock", {"politics.worker.token_worker", "politics.runtime.life_cycle"}),
+        ("status", {"politics.worker.token_worker", "politics.runtime.life_cycle"}),
+        ("call", {"politics.worker", "election.locks"}),
+    ],
+)
+def test_command_does_not_import_the_worker(command: str, unused: set[str]) -> None:
+    ended = run_fresh("import sys, politics.cli; politics.cli.load(sys.argv[1]); print(*sys.modules)", command)
+    assert ended.returncode == 0, ended.stderr
+    assert not unused & set(ended.stdout.split())
+
+
+USES_THE_WORKER_PACKAGE = """
+import politics.worker as package
+assert {"Term", "TokenWorker", "process_all"} <= set(dir(package))
+assert package.term.Term is package.Term
+assert package.token_worker.TokenWorker is package.TokenWorker
+assert package.process_all is package.token_worker.process_all
+"""
+
+
+def test_worker_package_imports_its_names_and_modules_on_first_use() -> None:
+    ended = run_fresh(USES_THE_WORKER_PACKAGE)
+    assert ended.returncode == 0, ended.stderr
+
+
+def test_exit_handler_for_abandoned_jobs_is_registered_before_anything_leads() -> None:
+    """Exit handlers run in reverse order, and this one must follow the one that stops workers."""
+    ended = run_fresh("import sys; from politics import lead; print(*sys.modules)")
+    assert "politics.worker.abandoned" in ended.stdout.split()
+
+
+PRINTS_THE_MODULE_THAT_LOGURU_SEES = """
+import logging, sys
+from politics import Group
+
+class Intercept(logging.Handler):
+    def emit(self, record):
+        frame = sys._getframe(1)
+        while frame.f_code.co_filename == logging.__file__:
+            frame = frame.f_back
+        print(frame.f_globals["__name__"])
+
+logging.basicConfig(handlers=[Intercept()])
+logging.getLogger("election").warning("the store is unreachable")
+"""
+
+
+def test_records_are_attributed_to_politics_without_a_worker() -> None:
+    assert run_fresh(PRINTS_THE_MODULE_THAT_LOGURU_SEES).stdout.startswith("politics.")
