@@ -66,3 +66,37 @@ logging.getLogger("election").warning("the store is unreachable")
 
 def test_records_are_attributed_to_politics_without_a_worker() -> None:
     assert run_fresh(PRINTS_THE_MODULE_THAT_LOGURU_SEES).stdout.startswith("politics.")
+
+
+COUNTS_OBJECTS_AT_EXIT = """
+import atexit, gc
+from politics.__main__ import main
+
+before = gc.get_freeze_count()
+atexit.register(lambda: print(len(gc.get_objects()), gc.get_freeze_count() - before, gc.isenabled()))
+main()
+"""
+
+
+@pytest.mark.parametrize("line", ["lock report --store memory:// -- true", "call --help"])
+def test_collector_skips_the_imports_of_a_brief_command(line: str) -> None:
+    ended = run_fresh(COUNTS_OBJECTS_AT_EXIT, *line.split())
+    assert ended.returncode == 0, ended.stderr
+    *_, scanned, frozen, enabled = ended.stdout.split()
+    assert int(scanned) < int(frozen)
+    assert enabled == "True"
+
+
+def test_command_that_imports_the_application_freezes_nothing() -> None:
+    *_, frozen, enabled = run_fresh(COUNTS_OBJECTS_AT_EXIT, "next", "--help").stdout.split()
+    assert int(frozen) <= 0
+    assert enabled == "True"
+
+
+def test_error_during_the_imports_is_reported_and_resumes_the_collector(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("POLITICS_SHARED_KEY", "short")
+    ended = run_fresh(COUNTS_OBJECTS_AT_EXIT, "services", "--store", "memory://")
+    assert ended.returncode == 2
+    assert "shared key" in ended.stderr
+    assert "Traceback" not in ended.stderr
+    assert ended.stdout.split()[-1] == "True"
