@@ -34,6 +34,7 @@ COMMITS = {
     "1.4.0": "3cd30a2d",
     "1.5.0": "8b9c8693",
     "1.6.0": "396b28ed",
+    "1.7.0": "232d8975",
 }
 """The commit of each release, oldest first. Everywhere else, tests name a release by its version."""
 RELEASED = tuple(COMMITS)
