@@ -117,6 +117,7 @@ nav:
   - Project:
       - Comparison with alternatives: docs/comparison.md
       - Changelog: CHANGELOG.md
+      - Upgrade from a release before 1.0: docs/upgrades-from-0.md
       - Security policy: SECURITY.md
       - Coming from Ruby: docs/coming-from-ruby.md
 
