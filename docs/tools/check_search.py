@@ -22,6 +22,7 @@ GUIDES = {
     "cancel": "on-call",
     "timeout": "failures",
     "logging": "web-applications",
+    "politics status": "cli",
 }
 
 

@@ -29,6 +29,9 @@ SEARCH_BOOST = {
     "Project": 0.2,
 }
 """The weight in search of the pages in a section of the navigation. A guide's is 1."""
+# These pages have "politics" in their titles, so with more weight they would come first for "politics status".
+API_BOOST = 0.02
+README_BOOST = 0.05
 
 
 class SourceFile(File):
@@ -79,8 +82,10 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
     """Rank other pages below the guides in search, drop `CHECKOUT_NOTE`, and unescape `|` in inline code."""
     section = page.ancestors[-1].title if page.ancestors else None
     if "/reference/" in page.file.src_uri:
-        page.meta["search"] = {"boost": 0.1}
+        page.meta["search"] = {"boost": API_BOOST}
         markdown = CHECKOUT_NOTE.sub("", markdown)
+    elif page.file.src_uri == "README.md":
+        page.meta["search"] = {"boost": README_BOOST}
     elif section in SEARCH_BOOST:
         page.meta["search"] = {"boost": SEARCH_BOOST[section]}
     if isinstance(page.file, SourceFile):
