@@ -43,6 +43,19 @@ try:
 except CallTimeout:
     print("timed out")
 """
+LATE_PATCH_CLIENT = """
+import sys
+from discovery.errors import CallTimeout
+from discovery.remote import Client, within
+
+counter = Client(connect_timeout=60).proxy(sys.argv[1])
+counter.connect()
+{patch}
+try:
+    within(counter, 0.1).hang()
+except CallTimeout:
+    print("timed out")
+"""
 
 
 class Counter:
@@ -76,3 +89,16 @@ def test_client_can_close_a_generator_and_give_up_on_a_call(certificates, librar
             counter.finish.set()
     assert code == 0, output
     assert client.lines[-3:] == ["closed: []", "interrupted: []", "timed out"]
+
+
+@pytest.mark.parametrize("library", PATCHES)
+def test_call_times_out_on_a_connection_from_before_the_patch(library):
+    counter = Counter()
+    program = LATE_PATCH_CLIENT.format(patch=PATCHES[library])
+    with Server("127.0.0.1") as server, python(program, server.serve(counter)) as client:
+        try:
+            code, output = client.result()
+        finally:
+            counter.finish.set()
+    assert code == 0, output
+    assert "timed out" in client.lines
