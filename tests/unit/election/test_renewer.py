@@ -397,3 +397,47 @@ def test_released_locks_do_not_accumulate(hints: bool, monkeypatch: pytest.Monke
         assert held.valid
         watches = store._process.get().watches
         assert len(renewer._renewals) + len(renewer._polls) + len(renewer._closing_hints) + len(watches) < 500
+
+
+def fail_next_renewal(world: World, term: LeaseTerm, *, after_seconds: float = 0.0) -> None:
+    def time_out(swaps):
+        world.clock.advance(after_seconds)
+        return [StoreUnavailable("timed out")] * len(swaps)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(term.register, "swap_many", time_out)
+        world.clock.advance(3.4)
+        world.renewer.renew_due()
+
+
+@pytest.mark.parametrize(("seconds", "survives"), [(0, True), (12, False)], ids=["lease kept", "lease lost"])
+def test_only_a_lease_that_survives_an_outage_is_renewed_again(own_log, seconds, survives):
+    own_log.set_level(logging.INFO)
+    world = World()
+    term = world.leader()
+    fail_next_renewal(world, term, after_seconds=seconds)
+    world.leader("later")
+    world.live(4)
+    assert term.valid is survives
+    assert ("renewed again" in own_log.text) is survives
+
+
+def test_lease_that_the_store_lost_in_an_outage_is_not_renewed_again(own_log):
+    own_log.set_level(logging.INFO)
+    world = World()
+    term = world.leader()
+    other_holder = World().leader().register.read(NAME)
+    fail_next_renewal(world, term)
+    term.register.swap(NAME, other_holder.data, term.register.read(NAME).version)
+    world.live(4)
+    assert not term.valid
+    assert "renewed again" not in own_log.text
+
+
+def test_outage_is_logged_although_the_previous_one_ended_without_a_renewal(own_log):
+    world = World()
+    fail_next_renewal(world, world.leader())
+    world.clock.advance(12)
+    world.renewer.renew_due()
+    fail_next_renewal(world, world.leader("later"))
+    assert "later: cannot renew" in own_log.text
