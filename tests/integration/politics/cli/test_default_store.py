@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from politics import Lock, ShardWorker, TokenWorker
+from politics import Lock, ShardWorker, TokenWorker, run_history
 from tests.support.commands import politics
 from tests.support.processes import running
 from tests.support.servers.memcached import Memcached
@@ -83,3 +83,9 @@ def test_lock_with_a_store_gets_no_warning(
 def test_command_gives_the_notice_once(command: str) -> None:
     result = politics(*command.split())
     assert (result.out + result.err).count(NOTICE) == 1
+
+
+def test_run_history_accepts_the_long_name_that_a_lock_was_given() -> None:
+    name = "report for " + "a long company name " * 5
+    assert politics("lock", name, "--ttl", "3", "--", "true").status == 0
+    assert [run.outcome for run in run_history(name)] == ["done"]
