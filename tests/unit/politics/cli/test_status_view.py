@@ -1,5 +1,6 @@
 """`politics status` and `history` on an 80x24 screen: nothing is truncated, and problems come first."""
 
+import shlex
 from typing import Any
 
 import pytest
@@ -169,3 +170,10 @@ def test_commands_and_urls_are_never_wrapped(screen: Any, text: str) -> None:
     first, second = wrapped(Text(text), screen, 4).plain.splitlines()
     assert second.startswith(("    politics resume", "    /srv/mailer", "    `politics status", "    https://"))
     assert f"{first} {second.strip()}" == text
+
+
+@pytest.mark.parametrize("key", ["Acme (UK) Limited", "Smith; Jones", "O'Brien (Cork)", "O`Brien and Sons", '5" (x)'])
+@pytest.mark.parametrize("advice", ["to repair: {}", "Run `{}` later.", "Run: {} (or wait)"])
+def test_command_is_not_wrapped_whatever_its_quotes_contain(screen: Any, advice: str, key: str) -> None:
+    command = shlex.join(["politics", "trigger", f"shop/send_monthly_report/{key}", "--tick", "2026-01-01T03:00:00Z"])
+    assert command in wrapped(Text(advice.format(command)), screen, 4).plain

@@ -214,3 +214,17 @@ def test_member_of_an_older_release_without_a_store_does_not_excuse_a_free_lease
 def test_record_overrules_a_leader_that_still_announces_an_outage() -> None:
     leader = Peer("mailer", "a", "web", 1, fence=7, _obstacles=Obstacles(store_down=True))
     assert check(row(members=(leader,)))[0] is Status.OK
+
+
+@pytest.mark.parametrize(
+    ("sample", "commands"),
+    [
+        (idle_job("shop/a|b", paused=True, **ALIVE), ["politics resume NAME", "politics status shop"]),
+        (idle_job("shop/a b", paused=True, **ALIVE), ["politics resume 'shop/a b'"]),
+        (row("o'brien|7", **FREE | DEAD), ["politics forget NAME", "politics status"]),
+    ],
+    ids=["job", "no bar", "worker"],
+)
+def test_advised_command_never_has_an_altered_name(sample: Sample, commands: list[str]) -> None:
+    line = format_result(*check(sample, after=60))
+    assert line.split("`")[1::2] == commands
