@@ -8,7 +8,7 @@ from election import Register, StoreUnavailable
 from election.stores.memory import MemoryRegister
 from election.stores.prefix import adapter_of
 from election.stores.sqlite.register import SQLiteRegister
-from politics.cli.common import open_store, print_error
+from politics.cli.common import open_store, print_error, uses_default_file
 
 
 class _Missing(MemoryRegister):
@@ -59,5 +59,8 @@ def existing_register(store: str | None, servers: list[str] | None) -> Iterator[
     with open_store(store, servers) as register:
         adapter = adapter_of(register)
         if isinstance(adapter, SQLiteRegister) and is_missing(register):
-            print_error(f"{adapter.path} does not exist. Check the path, or start a worker")
+            advice = "Check the path, or start a worker"
+            if uses_default_file(store, servers):
+                advice = "If the workers set their store in code, give this command the same --store or --servers"
+            print_error(f"{adapter.path} does not exist. {advice}")
         yield without_creating(register)

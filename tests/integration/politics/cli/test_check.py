@@ -166,7 +166,7 @@ def test_check_hints_at_missing_groups_or_store(tmp_path: Path) -> None:
     assert (status, line.startswith("UNKNOWN - No group")) == (3, True)
     outcome = politics("status", "--check", "mailer", XDG_STATE_HOME=str(tmp_path), POLITICS_STORE="")
     assert outcome.status == 2
-    assert outcome.out.endswith("add --store)\n")
+    assert outcome.out.index("$POLITICS_STORE") < outcome.out.index("mailer")
 
 
 @pytest.mark.parametrize("how", [("--once-per", "1d"), ("--wait", "0", "--hold", "0.01")])

@@ -89,3 +89,14 @@ def test_run_history_accepts_the_long_name_that_a_lock_was_given() -> None:
     name = "report for " + "a long company name " * 5
     assert politics("lock", name, "--ttl", "3", "--", "true").status == 0
     assert [run.outcome for run in run_history(name)] == ["done"]
+
+
+def test_history_asks_for_the_workers_store_instead_of_a_worker() -> None:
+    outcome = politics("history", "mailer")
+    assert outcome.status == 1
+    assert "--servers" in outcome.err
+    assert "start a worker" not in outcome.err
+
+
+def test_status_without_workers_points_to_services() -> None:
+    assert "`politics services`" in politics("status").out
