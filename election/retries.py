@@ -26,6 +26,7 @@ from election.clock import Clock, SystemClock
 from election.durations import backoff as backoff
 from election.errors import StoreUnavailable, StoreUnusable
 from election.events import Event, EventKind, OnEvent, emit_event
+from election.plurals import counted
 
 MAX_THROTTLED_PROBLEMS = 100
 REFUSAL_PAUSES_SECONDS = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0)
@@ -73,7 +74,7 @@ class LogThrottle:
         if suppressed is None:
             return
         if suppressed:
-            self._log.warning(f"{text} (%d similar messages suppressed)", *args, suppressed)
+            self._log.warning(f"{text} (%s suppressed)", *args, counted(suppressed, "similar message"))
         else:
             self._log.warning(text, *args)
 

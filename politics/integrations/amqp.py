@@ -28,6 +28,7 @@ from tenacity import RetryCallState, retry_if_exception_type
 from election import BadPolicy, LeadershipLost, LeaseTerm
 from election.clock import SystemClock
 from election.durations import Duration
+from election.plurals import counted
 from election.retries import LogThrottle, retrying
 from election.validation import check_number
 from politics._compat.tables import CONSUMER_PICKLE_KEYS
@@ -385,8 +386,8 @@ class ElectedConsumer(Daemon):
             LeadershipLost: the term ended first, so the next leader gets the message.
         """
         failed = f"{queue_of(message)}.failed"
-        text = "%s: a message failed %d times and is being moved to the queue %s"
-        log.error(text, self.group, self._politics_attempts, failed, exc_info=failure)
+        text = "%s: a message failed %s and is being moved to the queue %s"
+        log.error(text, self.group, counted(self._politics_attempts, "time"), failed, exc_info=failure)
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None

@@ -12,6 +12,7 @@ from discovery.remote.deferred import Stream
 from discovery.remote.objects import rejection
 from election import LeaseTerm
 from election.clock import SystemClock
+from election.plurals import counted
 from politics.runtime.loggers import guarded_logger
 
 log = guarded_logger("politics")
@@ -105,8 +106,8 @@ class ServingTerm:
                 self._changed.wait(remaining)
             running = self._running
         if running:
-            message = "%s: %d calls are still running, and the next leader may already be serving"
-            log.warning(message, self._term.name, running)
+            message = "%s: still running %s, and the next leader may already be serving"
+            log.warning(message, self._term.name, counted(running, "call"))
 
 
 class ClientStream(Stream):

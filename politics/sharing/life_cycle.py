@@ -16,6 +16,7 @@ from discovery.addresses import store_hosts
 from election import Event, LeasePolicy
 from election.clock import Clock
 from election.events import EventKind, emit_event
+from election.plurals import counted
 from election.retries import LogThrottle
 from politics.runtime.error_text import shorten
 from politics.runtime.life_cycle import EXIT_TIMED_OUT
@@ -174,9 +175,9 @@ class SharedLifeCycle(TokenLifeCycle):
             cause = ""
             if note.lost:
                 cause = " (the store is new, was restarted or has failed over, or the bucket count has changed)"
-            message = "%s: a previous leader may have assigned %d buckets%s; reassigning unclaimed ones in %.0f s"
+            message = "%s: a previous leader may have assigned %s%s; reassigning unclaimed ones in %.0f s"
             level = logging.WARNING if note.lost else logging.INFO
-            log.log(level, message, self.group, table.in_doubt, cause, remaining)
+            log.log(level, message, self.group, counted(table.in_doubt, "bucket"), cause, remaining)
         coordinator = Coordinator(
             lead,
             table,

@@ -15,6 +15,7 @@ from rich.text import Text
 
 from election import BadPolicy
 from election.durations import format_duration
+from election.plurals import counted
 from politics.cli.common import aligned, err, fail, out, print_error, styled
 from politics.cli.jobs import require_extra
 from politics.cli.options import JsonOption, WatchOption
@@ -286,7 +287,7 @@ def sum_with_progress(changes: Iterator[int]) -> int:
         task = progress.add_task("0 jobs", total=None)
         for number in changes:
             total += number
-            progress.update(task, description=f"{total} jobs")
+            progress.update(task, description=counted(total, "job"))
     return total
 
 

@@ -18,6 +18,7 @@ from discovery.errors import CannotTravel
 from election import BadPolicy, LeaseTerm
 from election.clock import SystemClock
 from election.lease import reject_fast_failover
+from election.plurals import counted
 from election.record import State
 from election.rules import View
 from election.runtime.callables import signature
@@ -148,9 +149,9 @@ class Feed:
         if is_finished:
             has_campaigned = self._metadata is not None
             if not has_campaigned:  # the feed was finished before this process started
-                message = "%s: this feed has already finished (%d items%s); use a new name for new items"
+                message = "%s: this feed has already finished (%s%s); use a new name for new items"
                 dead_letters = f", {start.dead_letters} dead-lettered" if start.dead_letters else ""
-                log.warning(message, self._leader_loop.group, start.progress.mark, dead_letters)
+                log.warning(message, self._leader_loop.group, counted(start.progress.mark, "item"), dead_letters)
             self._leader_loop.ask_to_stop("all items are done")
             return None
         self._explain_wait(view)

@@ -109,7 +109,8 @@ class Row {
 
 /** Return where the group runs: on its leader or its shard owners, or else where it ran last. */
 function describePlace({ leader, shards, owners, last }) {
-  return leader ?? (shards === null ? (last?.host ?? "") : `${shards} shards, ${owners} owner${owners === 1 ? "" : "s"}`);
+  const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+  return leader ?? (shards === null ? (last?.host ?? "") : `${counted(shards, "shard")}, ${counted(owners, "owner")}`);
 }
 
 function describePending({ trigger, canceled, work }) {

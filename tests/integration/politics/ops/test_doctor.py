@@ -160,7 +160,7 @@ def test_evictions_and_flushes_are_advice_but_stats_reset_is_a_danger(own_memcac
     assert status == 0
     advice = of_level("advice", findings, "memcached")
     assert "items for lack of memory" in advice
-    assert "was flushed 1 times" in advice
+    assert "was flushed 1 time," in advice
     for number in range(9):
         own_memcached.ask(f"set item{number} 0 0 1\r\nx")
     own_memcached.ask("stats reset")
