@@ -45,7 +45,7 @@ def trigger(
     leader, the next one runs it. The command waits and reports the result. Ctrl-C stops waiting but does not cancel
     the run.
 
-    For a new entry of Scheduler.each, the command first waits up to 15 s for a scheduler to find it, even with
+    For a new entry of a `@jobs.each` job, the command first waits up to 15 s for a scheduler to find it, even with
     --wait 0. Ctrl-C then leaves it untriggered.
 
     Exit status:
