@@ -11,6 +11,7 @@ from discovery.loggers import guarded_logger
 from discovery.remote.server import Server
 from discovery.signals import SignalQueue
 from election.clock import uptime
+from election.plurals import counted
 from election.runtime.forks import call_after_fork
 
 log = guarded_logger("discovery")
@@ -46,7 +47,8 @@ def drain_calls(server: Server, grace: float, is_interrupted: Callable[[], bool]
         time.sleep(DRAIN_POLL_SECONDS)
     aborted = server._other_calls()
     if aborted:
-        log.warning("aborting %d running calls after %.1f s (grace=%g)", aborted, uptime() - started, grace)
+        calls = counted(aborted, "running call")
+        log.warning("aborting %s after %.1f s (grace=%g)", calls, uptime() - started, grace)
 
 
 def wait_for_closing_call(server: Server) -> None:

@@ -19,6 +19,7 @@ PURE = {
         "discovery/tuples/state.py",
         "discovery/tuples/template.py",
         "election/durations.py",
+        "election/plurals.py",
         "election/validation.py",
         "election/lease.py",
         "election/locks/rules.py",

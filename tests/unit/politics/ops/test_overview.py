@@ -88,7 +88,7 @@ def test_lock_cannot_be_paused_but_an_old_pause_can_be_cleared() -> None:
 def test_misspelled_group_gets_a_suggestion(typed: str, right: str | None) -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         leave_locks(register, ["mailer", "shop/bill"])
-        with pytest.raises(CommandRejected, match=f"did you mean '{right}'" if right else "Start a worker"):
+        with pytest.raises(CommandRejected, match=f"did you mean '{right}'" if right else "start a worker"):
             send_commands(register, typed, {PAUSED: True})
 
 
