@@ -19,31 +19,26 @@ import contextlib
 import functools
 import math
 import random
-import threading
 from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-import politics.runtime.multi_lease
-import politics.scheduling.dispatcher
 import politics.scheduling.each.entry_set
 import politics.scheduling.each.source
-import politics.worker.agenda
-import politics.worker.cron.ticks
-from election import Candidate, LeasePolicy, LeaseTerm, Register
+from election import LeasePolicy, Register
 from election.record import is_retired
-from election.renewer import LeaseRenewer
 from politics import Scheduler, Term
 from politics.scheduling.each.dispatcher import EntryDispatcher
 from politics.scheduling.each.removal import retire_entries
 from politics.worker.cron.job_list import RECHECK_SECONDS, JobListWriter
 from politics.worker.cron.state import read_note
+from tests.simulation.schedulers import DOUBT_SECONDS, SchedulerWorld
 from tests.simulation.store import DRIFT, TTL
-from tests.simulation.threads import Event, Process, SimClock, Threading, simulate
+from tests.simulation.threads import Event, Process, SimClock, simulate
 from tests.simulation.ticks import EPOCH_MS
-from tests.simulation.world import Fault, InvariantViolation, World, decode_or_none
+from tests.simulation.world import Fault, InvariantViolation, decode_or_none
 
 KEYS = ("a", "b", "c")
 MANUAL = 0
@@ -56,8 +51,6 @@ LEARN_SECONDS = REFRESH_SECONDS + SLOW_CALL_SECONDS
 """A process has usually seen an edit after this long."""
 SKEW_MS = 50
 """The largest error of a wall clock."""
-DOUBT_SECONDS = 3
-"""The assumed maximum clock skew, scaled down."""
 MARGIN_SECONDS = 3 * SKEW_MS / 1000
 """A tick this close to an edit or an answer may belong to either side of it."""
 SETTLE_SECONDS = 2 * SLOW_CALL_SECONDS + REFRESH_SECONDS + 4 * TTL
@@ -118,7 +111,7 @@ class Write(NamedTuple):
         return self.following is not None and true_time(self.following) > self.at + MARGIN_SECONDS
 
 
-class EntryWorld(World):
+class EntryWorld(SchedulerWorld):
     """Runs real `EntryDispatcher`s. Ticks are checked at the end, against the history of edits and answers."""
 
     def __init__(self, seed: int, faults: list[Fault], seconds: float) -> None:
@@ -138,17 +131,10 @@ class EntryWorld(World):
 
     @contextlib.contextmanager
     def _patched(self) -> Iterator[None]:
-        threads: Any = Threading()
-        threads.Semaphore = threading.Semaphore  # only releases on a distant store use it
         running = SimpleNamespace(stopping=False)  # greenlets share the thread-local that has the real life cycle
         with (
             super()._patched(),
-            simulate(politics.worker.agenda, "wall_ms", self.wall_ms),
             simulate(politics.scheduling.each.source, "current_life_cycle", lambda: running),
-            patch.object(politics.worker.cron.ticks, "DOUBT_MS", 1000 * DOUBT_SECONDS),
-            patch.object(politics.runtime.multi_lease, "threading", threads),
-            patch.object(politics.scheduling.dispatcher, "random", self.jitter),
-            patch.object(politics.runtime.multi_lease, "Candidate", self.new_candidate),
             # The order of a set of names differs between interpreters, and a seed must repeat its run.
             patch.object(politics.scheduling.each.entry_set, "retire_entries", retire_in_order),
             patch.object(JobListWriter, "_still_in_use", still_in_use_in_order),
@@ -156,7 +142,7 @@ class EntryWorld(World):
             yield
 
     def wall_ms(self) -> int:
-        return EPOCH_MS + round(self.now * 1000) + self.followers[self.current_process()].clock_error_ms
+        return super().wall_ms() + self.followers[self.current_process()].clock_error_ms
 
     # Processes.
 
@@ -181,16 +167,6 @@ class EntryWorld(World):
             )
             dispatcher.begin(lambda: None)
         self.workers.append((process, dispatcher))
-
-    def new_candidate(self, *arguments: Any, clock: SimClock, **options: Any) -> Candidate:
-        renewer = LeaseRenewer(clock)
-
-        def renew_with(_register: object, term: LeaseTerm) -> None:
-            self.claim(clock.process, term)
-            renewer.add(term)
-            renewer.start()
-
-        return Candidate(*arguments, clock=clock, renew_with=renew_with, rng=self.jitter.random, **options)
 
     def observed_link(self, process: Process) -> Register:
         """Return a connection to the store that adds its successful writes to `writes`."""
@@ -325,9 +301,6 @@ class EntryWorld(World):
     def lose(self, fault: Fault) -> None:
         self.data_losses.append(self.now)
         self.lose_cells(fault)
-
-    def _verify_liveness(self) -> None:
-        """A scheduler holds no lease between ticks."""
 
     # The invariants.
 

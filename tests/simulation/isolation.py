@@ -1,7 +1,6 @@
 """A world with a `Scheduler` of which one job kills the process, and each rule for that broken on purpose."""
 
 import contextlib
-import functools
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -69,10 +68,13 @@ class IsolationWorld(World):
 
             def renew_with(_register: object, term: LeaseTerm) -> None:
                 self.claim(process, term)
-                renewer.add(term)
+                renewer.add(term, brief=True)
                 renewer.start()
 
-            candidate = functools.partial(Candidate, renew_with=renew_with, rng=chance)
+            def candidate(*arguments: Any, **options: Any) -> Candidate:
+                options["renew_with"] = renew_with
+                return Candidate(*arguments, rng=chance, **options)
+
             options: dict[str, Any] = {"threads": 2, "grace": TTL, "on_event": lambda _event: None}
             with patch.object(politics.runtime.multi_lease, "Candidate", candidate):
                 run = Dispatcher("shop", jobs, self.link(process), policy, clock=clock, rng=chance, **options)
