@@ -1,5 +1,6 @@
 """The schedules that a row may hold, as `next_ticks` previews them."""
 
+import zoneinfo
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
@@ -53,6 +54,9 @@ def test_ticks_follow_the_current_time_by_default(fake_clock):
         (("0 9 * * *", "Berlin"), "Europe/Berlin"),
         (("0 9 * * *", "0 17 * * *"), "list"),
         (("0 9 * * *",), "timezone"),
+        (("0 9 * * *", "Eastern Time (US & Canada)"), "Unknown time zone"),
+        (("0 9 * * *", "Europe"), "region and a city"),
+        (("0 9 * * *", "Europe/Berlin "), "spaces"),
         ({"cron": "0 9 * * *"}, "interval"),
     ],
     ids=ascii,
@@ -70,3 +74,44 @@ def test_zone_in_place_of_the_count_gets_advice():
 def test_naive_time_is_rejected():
     with pytest.raises(BadPolicy, match="time zone"):
         next_ticks("0 9 * * *", after=NOON.replace(tzinfo=None))
+
+
+@pytest.mark.parametrize(
+    ("value", "cause"),
+    [
+        pytest.param("1s" * 500_000, "schedule is too long", id="interval"),
+        pytest.param((["@daily"] * 500_000, "UTC"), "schedule is too long", id="list"),
+        pytest.param("1" * 5000 + " * * * *", "cron expression", id="digits"),
+        pytest.param(("@daily", "x" * 500_000), "timezone is too long", id="zone"),
+        pytest.param(("@daily", "a/" * 2000 + "b"), "Unknown time zone", id="slashes"),
+        pytest.param({"cron": "x" * 500_000}, "interval", id="dictionary"),
+    ],
+)
+def test_oversized_value_gets_a_short_error(value, cause):
+    with pytest.raises(BadPolicy, match=cause) as caught:
+        next_ticks(value)
+    assert len(str(caught.value)) < 300
+
+
+@pytest.fixture
+def host_without_zone_files(tmp_path):
+    search_path = zoneinfo.TZPATH
+    zoneinfo.reset_tzpath([tmp_path])
+    yield
+    zoneinfo.reset_tzpath(search_path)
+
+
+@pytest.mark.parametrize(("zone", "offset"), [("Asia/Calcutta", "+0530"), ("Europe/Kiev", "+0200")])
+def test_old_names_that_browsers_report_need_no_zone_files(host_without_zone_files, zone, offset):
+    [tick] = next_ticks(("0 9 * * *", zone), 1, after=NOON)
+    assert f"{tick:%H:%M%z}" == f"09:00{offset}"
+
+
+def test_unknown_zones_list_the_known_ones_once(host_without_zone_files, monkeypatch):
+    listings = []
+    list_zones = zoneinfo.available_timezones
+    monkeypatch.setattr(zoneinfo, "available_timezones", lambda: listings.append(1) or list_zones())
+    for zone in ("Asia/Mumbai", "Eastern Standard Time", "Europe/Berlim"):
+        with pytest.raises(BadPolicy, match="Unknown time zone"):
+            next_ticks(("@daily", zone))
+    assert len(listings) == 1
