@@ -2,6 +2,7 @@
 
 import functools
 import math
+import sqlite3
 
 import pytest
 
@@ -166,3 +167,8 @@ def test_renewer_outlives_a_long_take_without_being_asked(take):
         until(is_back)
         assert len(asked) == 2
         assert entry.cancel()
+
+
+def test_built_in_class_is_refused_with_an_alternative():
+    with pytest.raises(TypeError, match="plain data"):
+        by_reference(sqlite3.Cursor)

@@ -128,3 +128,13 @@ def test_durations_may_be_timedeltas():
                 space.read(("a",), short)
             events.cancel()
         events.drop()  # cancelling a remote stream leaves its socket to the reading thread
+
+
+@pytest.mark.multicast
+def test_only_a_url_in_place_of_the_target_gets_a_warning(registry, caplog):
+    registry.register("Stock", url="http://stock.example.com")
+    registry.register("Motto", "always open")
+    assert "url=" not in caplog.text
+    registry.register("Prices", "http://user:hunter2@prices.example.com")
+    assert "url=" in caplog.text
+    assert "hunter2" not in caplog.text

@@ -99,3 +99,8 @@ def test_default_app_is_host_and_pid_if_that_fits():
 def test_default_app_is_valid_and_distinct_on_any_host(host):
     apps = {check_name(default_app(host + last, pid), "app") for last in "ab" for pid in (1, 4194304)}
     assert len(apps) == 4
+
+
+def test_listed_address_suggests_a_proxy():
+    with pytest.raises(BadURL, match=r"proxy\(\)"):
+        ServiceURL.parse(OFFER.service.url)
