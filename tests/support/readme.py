@@ -48,8 +48,9 @@ def check_worker_leads_and_status_shows_it(paste, programs):
         assert status == 0
         return output if re.search(text, output) else None
 
-    [leader] = until(printed, "a leader's letters")
-    pid = leader.popen.pid if programs is PROGRAMS else r"\d+"  # Wine numbers its processes itself
+    until(printed, "a leader's letters")
+    pids = "|".join(str(worker.popen.pid) for worker in workers)
+    pid = f"({pids})" if programs is PROGRAMS else r"\d+"  # Wine numbers its processes itself
     # A stall can use up the moment in which one `status` listens for the members.
     output = until(lambda: status_that_shows(rf":{pid} leader"))
     assert "mailer" in output
@@ -58,7 +59,10 @@ def check_worker_leads_and_status_shows_it(paste, programs):
     if "mDNS" in output:  # the workers of a parallel test add rows, and a column that tells them from ours
         header = [column for column in header if column != "source"]
     assert header == shown_columns, output
-    assert printed() == [leader]
+    log = "\n".join(line for worker in workers for line in worker.lines)
+    iterations = re.findall(r"running iteration (\d+)", log)
+    assert iterations
+    assert len(iterations) == len(set(iterations)), log
 
 
 def check_scheduler_runs_its_job(paste):

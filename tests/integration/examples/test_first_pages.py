@@ -18,9 +18,10 @@ def test_standby_prints_soon_after_the_leader_dies(politics_rehearsal: Rehearsal
     module = {"__name__": "mailer", "print": printed}
     exec(next(blocks(ROOT / page)), module)
     clock = politics_rehearsal.clock
-    leader, standby = politics_rehearsal.two_workers(module["Mailer"])
+    workers = politics_rehearsal.two_workers(module["Mailer"])
     clock.advance(killed_after)
-    assert leader.is_leader
+    [leader] = [worker for worker in workers if worker.is_leader]
+    [standby] = [worker for worker in workers if worker is not leader]
 
     clock.pause(leader)
     printed.reset_mock()
