@@ -1,4 +1,8 @@
-"""A worker that one release has pickled runs in the other."""
+"""What one release has pickled works in the other.
+
+A pickle names each class by its module. An alias in `_compat` helps only the newer release, so a class that moves must
+keep its `__module__`, and the old module must keep the name.
+"""
 
 import os
 import subprocess
@@ -10,7 +14,7 @@ from tests.released import RELEASED, packages_of
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
 
-PROGRAM = """
+WORKERS = """
 import pathlib, pickle, queue, sys
 from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 
@@ -44,15 +48,85 @@ else:
         print(worker.group)
 """
 
+SCHEDULES = """
+import pathlib, pickle, queue, sys
+from politics import Retry, Scheduler, TokenWorker
+
+ran = queue.Queue()
+
+class Mailer(TokenWorker):
+    def perform(self):
+        ran.put("mailer")
+
+class OwnState(Scheduler):
+    def __setstate__(self, state):
+        vars(self).update(state)
+
+def customers():
+    return {"alice": 0.1}
+
+def report(key):
+    ran.put(key)
+
+def bill(term):
+    ran.put("bill")
+
+file = pathlib.Path("schedules.pickle")
+if sys.argv[1] == "write":
+    options = {"store": "sqlite:///leases.db", "announce": False, "on_error": Retry(), "timezone": "Europe/Berlin"}
+    schedulers = [Scheduler("shop", **options), OwnState("own", **options)]
+    for jobs in schedulers:
+        jobs.cron(["@yearly", "@start"], time_limit=600)(bill)
+        jobs.each(customers)(report)
+    mailer = Mailer(group="mailer", schedule=["@yearly", "@start"], **options)
+    file.write_bytes(pickle.dumps([(mailer, {"mailer"}), *((jobs, {"bill", "alice"}) for jobs in schedulers)]))
+else:
+    for worker, expected in pickle.loads(file.read_bytes()):
+        ran = queue.Queue()
+        with worker:
+            while expected:
+                expected.discard(ran.get())
+        print(worker.group)
+"""
+
+RESULTS = """
+import pathlib, pickle, sys, time
+from politics import Group, Lock, Scheduler
+
+store = "sqlite:///leases.db"
+file = pathlib.Path("results.pickle")
+if sys.argv[1] == "write":
+    jobs = Scheduler("shop", store=store, announce=False)
+    jobs.every(366 * 86400, at_start=True, name="bill")(lambda: 1 / 0)
+    group = Group("shop/bill", store=store)
+    with jobs:
+        while not group.history():
+            time.sleep(0.05)
+        result = group.trigger().wait()
+        file.write_bytes(pickle.dumps([group, Lock("stock", store=store), result, group.status(), group.history()]))
+else:
+    group, lock, result, status, history = pickle.loads(file.read_bytes())
+    with lock:
+        print(result.ok, "ZeroDivisionError" in repr(status), history[-1].outcome, history[-1] in group.history())
+"""
+
 
 @pytest.mark.parametrize("writer", ["released", "today"])
-def test_pickled_workers_run_in_the_other_release(writer, tmp_path):
+@pytest.mark.parametrize(
+    ("program", "expected"),
+    [
+        pytest.param(WORKERS, "Token Shards Buckets shop", id="workers"),
+        pytest.param(SCHEDULES, "mailer shop own", id="schedules"),
+        pytest.param(RESULTS, "False True failed True", id="results"),
+    ],
+)
+def test_pickles_work_in_the_other_release(program, expected, writer, tmp_path):
     def run(packages, step):
         env = os.environ | {"PYTHONPATH": str(packages)}
-        command = [sys.executable, "-c", PROGRAM, step]
+        command = [sys.executable, "-c", program, step]
         return subprocess.check_output(command, cwd=tmp_path, env=env, text=True, timeout=DEADLINE)
 
     packages = {"released": packages_of(RELEASED[-1]), "today": ROOT}
     run(packages.pop(writer), "write")
     [reader] = packages.values()
-    assert run(reader, "read").split() == ["Token", "Shards", "Buckets", "shop"]
+    assert run(reader, "read").split() == expected.split()
