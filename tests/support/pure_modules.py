@@ -93,6 +93,7 @@ PURE = {
         "politics/worker/cron/state.py",
         "politics/worker/cron/ticks.py",
         "politics/worker/cron/timeline.py",
+        "politics/worker/cron/zone_advice.py",
         "politics/worker/history/crashes.py",
         "politics/worker/history/runs.py",
         "politics/worker/priority.py",
