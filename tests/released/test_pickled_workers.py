@@ -110,6 +110,26 @@ else:
         print(result.ok, "ZeroDivisionError" in repr(status), history[-1].outcome, history[-1] in group.history())
 """
 
+RARE_RESULTS = """
+import pathlib, pickle, sys
+from election import ElectionError
+from election.record import Record, State
+from politics import Group
+from politics.health.status import read_status
+
+file = pathlib.Path("rare.pickle")
+if sys.argv[1] == "write":
+    note = {"slot": 7, "work": "done", "left_ms": 0}
+    record = Record(1, "holder", 1, 1000, State.OPEN, note=note, orders={"abandoned": [7, 4711, "tag"]})
+    try:
+        Group("unknown", store="sqlite:///leases.db").trigger()
+    except ElectionError as error:
+        file.write_bytes(pickle.dumps([read_status("mailer", record, 0, 0), error]))
+else:
+    status, error = pickle.loads(file.read_bytes())
+    print(status.abandoned.pid, type(error).__name__)
+"""
+
 
 @pytest.mark.parametrize("writer", ["released", "today"])
 @pytest.mark.parametrize(
@@ -118,6 +138,7 @@ else:
         pytest.param(WORKERS, "Token Shards Buckets shop", id="workers"),
         pytest.param(SCHEDULES, "mailer shop own", id="schedules"),
         pytest.param(RESULTS, "False True failed True", id="results"),
+        pytest.param(RARE_RESULTS, "4711 CommandRejected", id="abandoned job and rejected command"),
     ],
 )
 def test_pickles_work_in_the_other_release(program, expected, writer, tmp_path):
