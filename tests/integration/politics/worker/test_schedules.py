@@ -516,7 +516,7 @@ def test_next_shows_the_ticks_of_an_expression() -> None:
         (["bills.py:Bills", "--timezone", "UTC"], "only to a cron expression"),
         (["bills.py:Slots"], "bills.py:Slots has no schedule: it runs every 60 s"),
         (["bills.py:Beef"], "Beef in bills.py does not exist. Available: Bills, Broken, Prompt, Slots"),
-        (["bills.py:Broken"], "schedule 'nonsense' has 1 fields"),
+        (["bills.py:Broken"], "schedule 'nonsense' has 1 field."),
         (["bills.py"], "Name one"),
     ],
 )
