@@ -2,6 +2,9 @@
 
 The product, the tests and the simulation all call these functions. Times are seconds on the candidate's own clock;
 clocks of different hosts are never compared. Rule numbers refer to docs/proof.md.
+
+With `fast_failover`, a holder keeps a file locked, its *mark*. A candidate on the same host that finds the mark
+unlocked knows that the holder has died (see `crash_marks.py`).
 """
 
 import math
@@ -19,7 +22,7 @@ class View:
     Attributes:
         record: the last record read, or None if the cell was empty.
         version: the version of that record.
-        since: when a record with this key was first received in this store generation.
+        since: when this write of the record (see `Record.key`) was first received in this store generation.
         fence: the highest fencing token ever observed.
         ttl: the longest TTL ever observed.
         attempt: the `seq` and send time of the last takeover, if its outcome is unknown.

@@ -33,7 +33,10 @@ class Gate:
         self.threads: set[int] = set()
         """The IDs of those threads."""
         self._busy_since = math.inf
-        """When the first of them won the lock ahead of the others. A pause resets it, and so does a lone poll."""
+        """When a thread first won the lock while others were using this gate, or infinity.
+
+        It is reset by the pause in `pause_if_busy`, and by a poll after which no other thread is using the gate.
+        """
         # A poll takes both mutexes, and a reader that leaves only the second, so at most one poll is ahead of it.
         # They are reentrant, because a signal handler or a finalizer may use the lock too.
         self._polling = threading.RLock()
@@ -55,7 +58,10 @@ class Gate:
         return term
 
     def leave(self, work: Callable[[], None]) -> None:
-        """Call `work` ahead of the waiting polls. Behind them, finished readers would overflow the list of sharers."""
+        """Call `work`, which releases a read lock, ahead of the threads that are waiting to poll.
+
+        The record lists a limited number of readers. If releases queued behind new readers, that list would overflow.
+        """
         _call_holding(self._writing, time.monotonic() + MIN_QUEUE_SECONDS, work)
 
     def pause_if_busy(self, timeout: float) -> None:

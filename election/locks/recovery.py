@@ -17,9 +17,10 @@ MAX_PENDING_LEASES = 1000
 
 
 class Recovery:
-    """Opens one store's doubtful leases once they have expired. Its thread exists only while a lease is pending.
+    """Frees one store's leases whose holders may be dead, once they have expired.
 
-    The thread is a daemon. Otherwise a web worker that is being replaced would serve nothing for a whole TTL.
+    Its thread exists only while a lease is pending. It is a daemon, or a web worker that is being replaced would
+    serve nothing for a whole TTL.
     """
 
     def __init__(self) -> None:

@@ -61,7 +61,7 @@ class SchedulerDecorators(Daemon):
     _isolation_by_job: Mapping[str, bool] = MappingProxyType({})
     """The jobs that have their own `isolate_runs`, by lease name. It is replaced, never changed in place."""
     _politics_sources: Mapping[str, ScheduleSource] = MappingProxyType({})
-    """The uses of `each`, by the lease name of the source's job. It is replaced, never changed in place."""
+    """The `@jobs.each` sources, by the lease name `NAME/_source`. It is replaced, never changed in place."""
     _politics_timezone: Zone = "UTC"
     _politics_on_error: str | Retry = "done"
     _politics_time_limit: float | None = None
@@ -246,7 +246,7 @@ class SchedulerDecorators(Daemon):
         return decorate(function)
 
     def _politics_add(self, schedule: Schedule, options: _Options) -> Callable[[F], F]:
-        """Return the decorator that registers a fixed job."""
+        """Return the decorator that registers a fixed job, which is any job but an entry of `@jobs.each`."""
         settings = self._politics_check_options(schedule, options)
 
         def decorate(work: F) -> F:
@@ -258,7 +258,11 @@ class SchedulerDecorators(Daemon):
         return decorate
 
     def _politics_add_source(self, source: ScheduleSource) -> None:
-        """Register a source and its job. That is a manual job which does nothing: only its orders matter."""
+        """Register a source, and the *source's job*, `NAME/_source`.
+
+        That is a manual job which does nothing. It exists for its record: pausing it pauses all entries, and triggering
+        it makes every process call the source.
+        """
         for job in self._politics_jobs:
             _check_not_an_entry(job, source.name)
         source_job = source_job_name(source.name)
@@ -301,7 +305,11 @@ class SchedulerDecorators(Daemon):
             self._isolation_by_job = {**self._isolation_by_job, job: check_isolate_runs(isolate_runs)}
 
     def _politics_prepare_change(self, fix: str) -> None:
-        """Raise `RuntimeError` if the scheduler is running, unless the application may take it for stopped."""
+        """Raise `RuntimeError` if the scheduler is running.
+
+        One case gets only a warning: the store refused the scheduler, the application saw that `running` was false, and
+        the scheduler has recovered since. The application cannot know that (see `refusals.py`).
+        """
         life_cycle = self._politics_life_cycle
         refusals.end_retries(life_cycle)
         if not is_running(self):

@@ -5,7 +5,10 @@ from collections.abc import Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 READY_JOBS_PER_START = 4
-"""A round starts one in this many of the ready jobs. Otherwise the nearest process would take all of a small burst."""
+"""A round starts one in this many of the ready jobs.
+
+Otherwise, when a few jobs are due together, the process with the lowest latency to the store would win them all.
+"""
 
 
 class ReadyJob(Protocol):

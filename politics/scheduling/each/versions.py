@@ -3,10 +3,10 @@
 The record holds no schedule, only its last writer's next tick. So a process *agrees* with the record if its own
 schedule has that next tick, and the record is not retired. If they disagree, one of the two is out of date:
 
-- A process that has learned a version since it last agreed assumes that the record is. It writes its schedule. A
-  version that it learned before the entry was removed does not count.
-- Any other process assumes that it is itself. The entry is *disputed*, and the process stands by until its source has
-  answered again. Otherwise a process that has lost its database would run old and deleted schedules.
+- If the process has learned a *version* (a schedule from its source) since it last agreed, it assumes that the record
+  is out of date, and writes its own next tick. A version that it learned before the entry was removed does not count.
+- Otherwise it assumes that its own schedule is out of date. The entry is *disputed*, and the process stands by until
+  its source has answered again. Without that, a process that has lost its database would run old and deleted schedules.
 
 Each version counts from when this process learned it, so an edit fires no past tick. None of this decides who runs a
 tick, or whether it runs twice: the lease and the recorded tick do, as for any job.
@@ -50,7 +50,8 @@ class Versions:
         """Forget the versions once the record agrees, and no tick from before the last edit is left to run."""
         if not self.unrecorded or known is None or self.disagrees(known, is_retired=is_retired):
             return self
-        # The record also agrees if an edit has been undone since. The versions then have other ticks than it names.
+        # After an edit from A to B and back to A, a record from before both edits agrees with `current` too. Keep the
+        # versions if the time under B gives a different next tick than the record has.
         is_undone = not _has_next_tick_of(known, self.to_follow(known, is_retired=False))
         if known.following is not None and known.following > self.unrecorded[-1].since and not is_undone:
             return replace(self, unrecorded=())
