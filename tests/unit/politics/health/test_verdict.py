@@ -207,7 +207,7 @@ def test_reasons(case, reasons):
         (VACANT, "failed over", None),
         (RESTORED | age(30), "restored", 30),
         (OPEN | STOPPED, "stopped", None),
-        (OPEN | age(100) | late(70), "handed over", 70),
+        (OPEN | age(100) | late(70), "released", 70),
         (OPEN | age(100) | late(70) | ALIVE, "next tick", 70),
         (INTERVAL | late(70), "next iteration", 70),
         (RUNNING | late(4000), "hung", 4000),

@@ -180,7 +180,7 @@ def test_lease_lost_in_a_store_outage_is_blamed_on_the_store(pid: int, successor
         (row(members=two_stores()), "Its members use different stores"),
         (idle_job("mailer", work="failed"), "run failed."),
         (row(paused=True), "Paused"),
-        (row(**HANDED_OVER), "No leader: the last leader has handed over."),
+        (row(**HANDED_OVER), "No leader: the last leader released the lease, and no process has taken it."),
         (shards("mailer", State.HELD, State.OPEN, State.OPEN), "Shards without an owner: 1-2."),
     ],
 )
@@ -188,7 +188,7 @@ def test_each_problem_is_an_incident_until_it_is_resolved(found: Any, text: str)
     for polls in (1, 5):
         _, page = replay(*[(5 + number, found) for number in range(polls)])
         assert [text in found for found in texts(page["wrong"])] == [True]
-        assert page["wrong"][0]["since"] == (NOON if "handed over" in text else None)
+        assert page["wrong"][0]["since"] == (NOON if "released" in text else None)
     _, page = replay((5, found), (30, row(sign=NOON + 30)))
     assert page["wrong"] == []
 
@@ -235,7 +235,7 @@ def test_scheduler_job_needs_no_leader_between_ticks() -> None:
     shown = page["group mailer"]
     assert (shown["state"], shown["next"], page["wrong"]) == ("free", "2027-01-15T10:30:00Z", [])
     _, page = replay((9060, job))
-    assert texts(page["wrong"]) == ["No leader: the last leader has handed over."]
+    assert texts(page["wrong"]) == ["No leader: the last leader released the lease, and no process has taken it."]
 
 
 def test_runs_stay_on_the_timeline_for_an_hour_although_the_store_keeps_fewer() -> None:
