@@ -59,7 +59,8 @@ def rows() -> Iterator[tuple[str, str, str, str]]:
     yield "registration visible in another registry", found_after, "", ""
     yield "registry: call by reference / raw TCP round trip", _shown(call), f"{call / raw:.2f}", ""
     if pyro:
-        yield "registry: call by reference / Pyro5 alone", _shown(alone), f"{call / alone:.2f}", "<= 1.15"
+        both = f"{_shown(call)} / {_shown(alone)}"
+        yield "registry: call by reference / Pyro5 alone", both, f"{call / alone:.2f}", "<= 1.15"
     else:
         yield "registry: call by reference / Pyro5 alone", "missing: Pyro5 is not installed", "", "<= 1.15"
     yield "borrow and return", _shown(loan), f"{loan / raw:.0f} raw", ""

@@ -30,9 +30,9 @@ TokenWorker(group=sys.argv[1], store=sys.argv[2], iteration_length=600, lease_tt
 """
 
 
-def install_both(folder: Path) -> tuple[Path, Path]:
-    """Return the directories of the baseline and of this tree, both compiled as an installer would leave them."""
-    baseline = unpack(BASELINE, folder / "baseline")
+def install_both(release: str, folder: Path) -> tuple[Path, Path]:
+    """Return the directories of a release and of this tree, both compiled as an installer would leave them."""
+    baseline = unpack(release, folder / "baseline")
     current = folder / "current"
     for package in ("politics", "election", "discovery"):
         shutil.copytree(ROOT / package, current / package)
@@ -76,7 +76,7 @@ def compare(what: str, baseline: Path, current: Path, words: tuple[str, ...], ai
 def rows() -> Iterator[Row]:
     group = f"bench-{secrets.token_hex(4)}"
     with contextlib.ExitStack() as stack:
-        baseline, current = install_both(Path(stack.enter_context(tempfile.TemporaryDirectory())))
+        baseline, current = install_both(BASELINE, Path(stack.enter_context(tempfile.TemporaryDirectory())))
         store = stack.enter_context(Memcached()).url
         for _ in range(2):
             stack.enter_context(python(WORKER, group, store))

@@ -1,57 +1,60 @@
-"""The CPU time of one poll of 1,000 jobs on ZooKeeper, against release 0.9.0. A `Scheduler` polls every second."""
+"""The CPU load of a scheduler with 1,000 idle jobs on ZooKeeper, against release 1.7.0. It polls them every second."""
 
 import contextlib
-import statistics
+import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 from election import open_register
-from election.register import Swap
 from tests.bench import sized
-from tests.bench.election import Row
-from tests.bench.stores import serving
-from tests.hosts.kinds import KINDS
+from tests.bench.election import Row, free
+from tests.bench.idle_jobs import JOBS, NAMES, START_SECONDS, has_settled
 from tests.released import packages_of
-from tests.support.processes import ROOT, run
+from tests.support.processes import ROOT
 from tests.support.registers import with_timeout
-from tests.support.waiting import SOON
+from tests.support.servers.zookeeper import ZooKeeper
+from tests.support.waiting import SOON, until
 
-BASELINE = "0.9.0"
-JOBS = sized(1000, 2)
-NAMES = [f"bench/job-{number}" for number in range(JOBS)]
-RECORD = b"x" * 260
-"""As long as an idle job's record."""
-ROUNDS = sized(7, 1)
-POLLS = sized(11, 1)
-PROGRAM = """
+BASELINE = "1.7.0"
+SAMPLES = sized(5, 1)
+"""Their median counts, because at first a scheduler goes through its records once more."""
+SAMPLE_SECONDS = sized(5, 1)
+PROGRAM = f"""
 import statistics, sys, time
-from election import open_register
+from politics import Scheduler
 
-url, polls, *names = sys.argv[1:]
-register = open_register(url)
-register.identity()
-costs = []
-for _ in range(int(polls)):
-    before = time.process_time()
-    assert None not in register.versions(names)
-    costs.append(time.process_time() - before)
-register.close()
-print(statistics.median(costs))
+url, *names = sys.argv[1:]
+jobs = Scheduler("bench", store=url, announce=False)
+for name in names:
+    jobs.cron("0 3 1 1 *", name=name)(lambda: None)
+with jobs:
+    sys.stdin.read()
+    costs = []
+    for _ in range({SAMPLES}):
+        before = time.process_time()
+        time.sleep({SAMPLE_SECONDS})
+        costs.append(time.process_time() - before)
+print(statistics.median(costs) / {SAMPLE_SECONDS})
 """
-"""Imports the packages in its working directory, and prints the CPU seconds of a poll."""
+"""Imports the packages in its working directory. Once its stdin is closed, it measures its share of a core."""
+
+
+def share_of_a_core(packages: Path, url: str) -> float:
+    patient_url = with_timeout(SOON, url)
+    leases = [f"bench/{name}" for name in NAMES]
+    command = [sys.executable, "-c", PROGRAM, patient_url, *NAMES]
+    with contextlib.closing(open_register(patient_url)) as register:
+        free(register, *leases)
+        with subprocess.Popen(command, cwd=packages, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+            until(lambda: has_settled(register, leases), "every job to write its record", seconds=START_SECONDS)
+            output, _ = process.communicate()
+    return float(output)
 
 
 def rows() -> Iterator[Row]:
-    folders = (packages_of(BASELINE), ROOT)
-    costs = {folder: list[float]() for folder in folders}
-    with serving(KINDS["zookeeper"]) as (url, _):
-        patient_url = with_timeout(SOON, url)
-        with contextlib.closing(open_register(patient_url)) as register:
-            register.swap_many([Swap(name, RECORD, None) for name in NAMES])
-        for _ in range(ROUNDS):
-            for folder in folders:  # in turns, so that a change in the host's load affects both
-                output = run(sys.executable, "-c", PROGRAM, patient_url, str(POLLS), *NAMES, cwd=folder)
-                costs[folder].append(float(output))
-    baseline, current = (statistics.median(costs[folder]) for folder in folders)
-    figure = f"{1000 * current:.0f} ms / {1000 * baseline:.0f} ms"
-    yield f"zookeeper: one poll of {JOBS:,} jobs, CPU / that of 0.9.0", figure, f"{current / baseline:.2f}", "<= 0.67"
+    with ZooKeeper() as server:
+        baseline = share_of_a_core(packages_of(BASELINE), server.url)
+        current = share_of_a_core(ROOT, server.other_url)
+    what = f"zookeeper: {JOBS:,} idle jobs, CPU / that of {BASELINE}"
+    yield what, f"{current:.1%} / {baseline:.1%} of a core", f"{current / baseline:.2f}", "<= 0.15"
