@@ -1,4 +1,4 @@
-"""How a site under gunicorn answers after a lock's holder has crashed, beside the last release.
+"""How a site under gunicorn answers after a lock's holder has crashed.
 
 The site has one worker, and keeps its lock on memcached. Requests arrive at a fixed rate, whether or not the earlier
 ones have been answered. They begin one lease after the crash, when the wall clock no longer suggests a live holder.
@@ -19,7 +19,6 @@ from typing import NamedTuple
 
 from tests.bench import sized
 from tests.bench.election import Row
-from tests.released import RELEASED, packages_of
 from tests.support.processes import ROOT, free_port, python, running
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import DEADLINE
@@ -63,15 +62,15 @@ def get(port: int, path: str) -> bool:
 
 
 @contextlib.contextmanager
-def site(packages: Path, worker: tuple[object, ...], lock_options: dict[str, object]) -> Iterator[int]:
-    """Run gunicorn with the library in `packages`, and yield its port."""
+def site(worker: tuple[object, ...], lock_options: dict[str, object]) -> Iterator[int]:
+    """Run gunicorn, and yield its port."""
     port = free_port()
     environment = {
-        "PYTHONPATH": str(packages),
+        "PYTHONPATH": str(ROOT),
         "LOCK_OPTIONS": json.dumps(lock_options),
         "LOCK_TIMEOUT": str(TIMEOUT_SECONDS),
     }
-    # gunicorn imports from its directory first, where neither the checkout nor `election.py` may hide `packages`.
+    # gunicorn imports from its directory first, where the benchmark `election.py` must not hide that package.
     with tempfile.TemporaryDirectory() as folder:
         shutil.copy(SITE, Path(folder, "locking_site.py"))
         options = ("--bind", f"127.0.0.1:{port}", "--chdir", folder, "--no-control-socket")
@@ -102,12 +101,12 @@ def send_requests(port: int) -> list[Response]:
         return [future.result() for future in futures]
 
 
-def after_a_crash(store: str, packages: Path, worker: tuple[object, ...], **options: object) -> list[Response]:
+def after_a_crash(store: str, worker: tuple[object, ...], **options: object) -> list[Response]:
     """Kill the holder of a lock, and return the responses of a site that needs that lock."""
     with python(HOLDER, "order", store, str(TTL_SECONDS)) as holder:
         holder.line("holding")
     crashed_at = time.monotonic()
-    with site(packages, worker, {"name": "order", "store": store, "ttl": TTL_SECONDS, **options}) as port:
+    with site(worker, {"name": "order", "store": store, "ttl": TTL_SECONDS, **options}) as port:
         time.sleep(max(0.0, crashed_at + TTL_SECONDS - time.monotonic()))
         return send_requests(port)
 
@@ -126,18 +125,13 @@ def first_order(responses: list[Response]) -> tuple[float, str]:
 
 
 def rows() -> Iterator[Row]:
-    released = packages_of(RELEASED[-1])
     with Memcached() as server:
-        old_retries = after_a_crash(server.url, released, WITH_ASYNCIO)
-        retries = after_a_crash(server.url, ROOT, WITH_ASYNCIO)
-        old = after_a_crash(server.url, released, WITH_THREADS)
-        ordinary = after_a_crash(server.url, ROOT, WITH_THREADS)
-        strict = after_a_crash(server.url, ROOT, WITH_THREADS, strict_timeout=True)
+        retries = after_a_crash(server.url, WITH_ASYNCIO)
+        ordinary = after_a_crash(server.url, WITH_THREADS)
+        strict = after_a_crash(server.url, WITH_THREADS, strict_timeout=True)
 
-    for what, ours, theirs in [("under asyncio.timeout()", retries, old_retries), ("with strict_timeout", strict, old)]:
-        seconds, figure = first_order(ours)
-        _seconds, baseline = first_order(theirs)
-        figure += f" (last release: {baseline})"
+    for what, responses in [("under asyncio.timeout()", retries), ("with strict_timeout", strict)]:
+        seconds, figure = first_order(responses)
         yield f"after a crash: first lock {what} / ttl", figure, f"{seconds / TTL_SECONDS:.2f}", "<= 1.1"
 
     for path, what, limit, aim in [
@@ -145,5 +139,5 @@ def rows() -> Iterator[Row]:
         ("/", f"slowest request that takes no lock / {PAGE_AIM_SECONDS} s", PAGE_AIM_SECONDS, "<= 1"),
     ]:
         seconds = slowest(strict, path)
-        baselines = f"without the option: {slowest(ordinary, path):.1f} s, last release: {slowest(old, path):.1f} s"
-        yield f"after a crash: {what}", f"{seconds:.2f} s ({baselines})", f"{seconds / limit:.2f}", aim
+        baseline = f"without the option: {slowest(ordinary, path):.1f} s"
+        yield f"after a crash: {what}", f"{seconds:.2f} s ({baseline})", f"{seconds / limit:.2f}", aim
