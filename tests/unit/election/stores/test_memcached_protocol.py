@@ -1,5 +1,7 @@
 """Building memcached commands, and parsing complete, partial and invalid responses."""
 
+from unittest.mock import patch
+
 import pytest
 
 from election.stores.connections.errors import StoreRefused
@@ -57,6 +59,20 @@ def test_errors_are_classified_as_permanent_or_transient(answer: bytes, keyword:
         with pytest.raises(ValueError, match=keyword) as caught:
             read()
         assert isinstance(caught.value, StoreRefused) is permanent
+
+
+def test_items_are_parsed_once_although_they_arrive_in_chunks() -> None:
+    response = THEIRS * 100 + b"END\r\n"
+    with patch("election.stores.memcached.protocol.CachedItem", wraps=CachedItem) as new_item:
+        for whole_items in (30, 60, 90):
+            assert parse_items(response[: whole_items * len(THEIRS) + 5]) is None
+        assert parse_items(response) is not None
+    assert new_item.call_count == 100
+
+
+def test_error_after_some_items_is_raised() -> None:
+    with pytest.raises(ValueError, match="out of memory"):
+        parse_items(THEIRS + b"SERVER_ERROR out of memory writing get response\r\n")
 
 
 def test_swap_is_a_write_followed_by_gets() -> None:
