@@ -273,6 +273,14 @@ def test_lasting_disagreement_is_logged_once_in_each_process(shop, own_log):
     assert ["different schedule" in line for line in logged(own_log)] == [True, True]
 
 
+def test_start_up_log_says_that_the_schedules_come_from_the_source(shop, own_log):
+    own_log.set_level("INFO")
+    shop.start(lambda: {7: 10})
+    shop.until(1)
+    assert "shop/report: schedules:" in own_log.text
+    assert "triggered" not in own_log.text
+
+
 # Sources that misbehave.
 
 
