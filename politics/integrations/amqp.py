@@ -386,6 +386,7 @@ class ElectedConsumer(Daemon):
             LeadershipLost: the term ended first, so the next leader gets the message.
         """
         failed = f"{queue_of(message)}.failed"
+        assert self._politics_attempts is not None  # without a limit, no message is given up
         text = "%s: a message failed %s and is being moved to the queue %s"
         log.error(text, self.group, counted(self._politics_attempts, "time"), failed, exc_info=failure)
 

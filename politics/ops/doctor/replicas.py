@@ -21,7 +21,8 @@ def check_replicas(declared: int, connected: int, listed: int = 0) -> Iterator[F
     elif connected < declared:
         yield advice(
             "redis",
-            f"has only {connected} of its {counted(declared, 'replica')} connected, so another failure may leave no leader",
+            f"has only {connected} of its {counted(declared, 'replica')} connected, "
+            "so another failure may leave no leader",
             "restart the missing replicas, or attach them directly to the master: a chained replica confirms nothing",
         )
     elif declared == 1:
