@@ -2,6 +2,7 @@
 
 import json
 import math
+import random
 import secrets
 import sqlite3
 import subprocess
@@ -11,6 +12,7 @@ import time
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
+from unittest.mock import patch
 
 import pytest
 
@@ -33,6 +35,7 @@ from tests.support.waiting import DEADLINE, until
 
 BEAT = 0.2
 LOOPBACK = ["127.0.0.1"]
+LENDER = "remote://192.0.2.1:41234/0123456789abcdef"
 
 
 class Participant:
@@ -255,6 +258,31 @@ def test_five_hundred_services_fit_and_an_oversized_sheet_is_rejected() -> None:
     with pytest.raises(BadAnnouncement, match="descriptions"):
         publish(*(secrets.token_hex(100) for _ in range(500)))
     transport.close()
+
+
+def test_sheet_with_room_is_not_measured_for_every_change():
+    transport = StoreTransport(MemoryRegister(), lambda *_: None, 3.0)
+    transport.start()
+    with closing(transport), patch.object(Board, "check", autospec=True, side_effect=Board.check) as check:
+        for number in [*range(200), *range(200)]:  # registers each service, and signs it again
+            transport.publish(f"service-{number}", {"lender": LENDER, "mac": secrets.token_hex(16)})
+    assert 0 < check.call_count < 10
+
+
+def test_every_accepted_offer_fits_on_the_sheet():
+    received = {}
+    transport = StoreTransport(MemoryRegister(), received.__setitem__, 3.0)
+    transport.start()
+    accepted = {}
+    chance = random.Random(0)
+    with closing(transport):
+        for number in range(150):
+            properties = {"lender": LENDER} | {key: chance.randbytes(100).hex() for key in "abcd"}
+            with suppress(BadAnnouncement):
+                transport.publish(f"service-{number}", properties)
+                accepted[f"service-{number}"] = properties
+        assert 100 < len(accepted) < 150
+        until(lambda: received == accepted)  # the board delivers them only after it has written the sheet
 
 
 def test_registry_can_start_before_its_store(own_memcached, caplog):
