@@ -339,7 +339,7 @@ class TestLocks:
         assert sorted(printed(page)) == ["counting the stock", "importing deliveries"]
 
     def test_locks_requested_in_opposite_orders_do_not_deadlock(self, test: Rehearsal) -> None:
-        page = recipe("locks", "Take several locks at once")
+        page = recipe("locks", "Take several locks together")
         held = []
 
         def slow_lock(name: str, **options: Any) -> Lock:
@@ -355,7 +355,7 @@ class TestLocks:
         assert held == [True, True]
 
     def test_timeout_releases_the_earlier_locks(self, test: Rehearsal) -> None:
-        page = recipe("locks", "Take several locks at once")
+        page = recipe("locks", "Take several locks together")
         holder = Lock("order-2").acquire()
         with pytest.raises(NotElected, match="order-2"):
             page.merge_orders(1, 2)
