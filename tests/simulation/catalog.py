@@ -16,6 +16,7 @@ from tests.simulation import (
     crash_marks,
     crashes,
     crowds,
+    deployments,
     entries,
     evictions,
     failing_hosts,
@@ -63,7 +64,7 @@ CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT 
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
 CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT + refreshes.CAUGHT + reboots.CAUGHT
-CAUGHT += broken_strict_locks.CAUGHT + broken_entries.CAUGHT
+CAUGHT += broken_strict_locks.CAUGHT + broken_entries.CAUGHT + deployments.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT + broken_crowds.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -106,6 +107,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *crowds.SIMULATIONS,
     *strict_locks.SIMULATIONS,
     *entries.SIMULATIONS,
+    *deployments.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from politics import Scheduler, Term, TokenWorker
+from politics import Group, Scheduler, Term, TokenWorker
 from politics.runtime.daemon import Daemon
 from politics.testing import TwoWorkers, WorkerClock
 
@@ -99,3 +99,77 @@ def test_tick_missed_by_the_old_schedule_is_caught_up_once(
     start(schedule)
     fake_clock.advance(60)
     assert ran == [day(1, 3), day(2, 3)]
+
+
+NIGHTLY = "0 3 * * *"
+FREQUENT = "*/2 * * * *"
+
+
+def release(schedule: str | None, ran: list[datetime], catch_up: str = "latest") -> Scheduler:
+    """Return a scheduler whose job has this schedule, or is manual."""
+    jobs = Scheduler("shop")
+    decorate = jobs.cron(schedule, name="bills", catch_up=catch_up) if schedule else jobs.manual(name="bills")
+    decorate(lambda term: ran.append(term.tick))
+    return jobs
+
+
+def test_job_that_becomes_manual_runs_only_when_triggered(fake_clock: WorkerClock, ran: list[datetime]) -> None:
+    with release(FREQUENT, ran):
+        fake_clock.advance(20)
+    fake_clock.advance_to(day(1, 0, 9))
+    with release(None, ran):
+        fake_clock.advance_to(day(1, 0, 10))
+        assert ran == []
+        assert not Group("shop").status().problems
+        Group("shop/bills").trigger()
+        fake_clock.advance(10)
+    assert [tick.minute for tick in ran] == [10]
+
+
+@pytest.mark.parametrize("old", [NIGHTLY, None])
+def test_process_with_a_rarer_schedule_leaves_an_overdue_tick_to_a_restarting_one(
+    fake_clock: WorkerClock, ran: list[datetime], old: str | None
+) -> None:
+    with release(old, ran):
+        fake_clock.advance(20)
+        with release(FREQUENT, ran):
+            fake_clock.advance(20)
+        fake_clock.advance_to(day(1, 0, 3) + timedelta(seconds=30))
+        with release(FREQUENT, ran):
+            fake_clock.advance(10)
+    assert ran == [day(1, 0, 2)]
+
+
+def leave_an_overdue_tick(fake_clock: WorkerClock, new: Scheduler) -> None:
+    """Start `new` in a rolling deployment, during which the old process runs one more tick."""
+    with release(FREQUENT, []):
+        fake_clock.advance(100)
+        new.start()
+        fake_clock.advance(40)
+    fake_clock.advance_to(day(1, 0, 7))
+    assert Group("shop").status().problems
+
+
+@pytest.mark.parametrize("catch_up", ["latest", "all", "skip"])
+def test_pause_and_resume_clear_the_old_schedules_overdue_tick_without_a_run(
+    fake_clock: WorkerClock, ran: list[datetime], catch_up: str
+) -> None:
+    leave_an_overdue_tick(fake_clock, release("9 0 * * *", ran, catch_up))
+    Group("shop/bills").pause()
+    Group("shop/bills").resume()
+    fake_clock.advance(15)
+    assert not Group("shop").status().problems
+    fake_clock.advance(120)
+    assert ran == [day(1, 0, 9)]
+
+
+def test_restart_clears_the_overdue_tick_of_a_job_that_became_manual(
+    fake_clock: WorkerClock, ran: list[datetime]
+) -> None:
+    new = release(None, ran)
+    leave_an_overdue_tick(fake_clock, new)
+    new.stop()
+    with release(None, ran):
+        fake_clock.advance(15)
+        assert not Group("shop").status().problems
+    assert ran == []
