@@ -286,7 +286,7 @@ def learn(known: Slot | None, view: View, me: str, length: float) -> Slot | None
 def may_be_lost(knows_earlier_slot: bool, view: View, policy: LeasePolicy, now: float) -> bool:
     """Return whether a leader may have started an unknown slot, and then been lost together with its record.
 
-    This requires an empty or vacant key, and one of two signs. Without either, there has never been a leader.
+    This requires an empty or vacant key, and one of two signs. Without either, the agenda checks the store's age.
 
     - The candidate knows an earlier slot, so there was a record and it is gone.
     - The candidate has waited out the vacant record. It does that only if the store cannot rule out a loss of data.

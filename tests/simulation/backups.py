@@ -11,11 +11,12 @@ from typing import Any
 import election.candidate
 import election.rules
 import election.term
-from election.record import Record
+from election.record import Record, State
 from election.rules import Adopt, Lost, View
-from tests.simulation.breakages import Breakage
-from tests.simulation.store import Store
-from tests.simulation.world import Fault, World
+from tests.simulation.breakages import SHORT_SECONDS, Breakage
+from tests.simulation.store import TTL, Link, Store, Tag
+from tests.simulation.threads import Event
+from tests.simulation.world import Fault, World, decode_or_none
 
 OTHER_FAULTS = ("pause", "pause", "cut", "slow", "loss", "kill", "fork", "resign", "stop", "down", "duplicate", "evict")
 RESTORE_FAULTS = (*["restore"] * 6, *OTHER_FAULTS)
@@ -46,6 +47,34 @@ class BackupWorld(World):
         self.expect_no_loss()
         self.restores += 1
         cells = self.rng.choice([self.backups[-1], *self.backups])
+        self.store.restore(cells, f"g{self.restores}", self.now)
+        self.quiet_since = max(self.quiet_since, self.now)
+
+
+class StallingLink(Link):
+    """Stalls some takeovers of an open record, until a restore has reused the version that they name."""
+
+    def swap(self, name: str, data: bytes, expected: tuple[Tag, int] | None) -> tuple[Tag, int] | None:
+        stored, _version = self.store.cells.get(name, (b"", 0))
+        record = decode_or_none(stored)
+        is_open = record is not None and record.state is State.OPEN
+        if expected and is_open and self.world.rng.random() < 0.3:
+            Event().wait(TTL / 2)  # long enough for another candidate to take the lease
+            self.world.restore_with_version(name, expected[1])
+            self.close()
+        return super().swap(name, data, expected)
+
+
+class ReusedVersionWorld(BackupWorld):
+    """A world in which a new generation often gives a cell a version number that a candidate has read before."""
+
+    link = StallingLink
+
+    def restore_with_version(self, name: str, version: int) -> None:
+        """Restore the current cells, of which one gets this version number."""
+        cells = dict(self.store.cells)
+        cells[name] = (cells[name][0], version)
+        self.restores += 1
         self.store.restore(cells, f"g{self.restores}", self.now)
         self.quiet_since = max(self.quiet_since, self.now)
 
@@ -98,12 +127,15 @@ CAUGHT = (
     breakage(
         "a record from another generation is trusted", 20_000, (Record, "found_in", trusts_any_generation), first=2
     ),
-    breakage("the wait continues across generations", 100_000, (View, "see", wait_ignores_generation), first=5),
-    breakage(
+    breakage("the wait continues across generations", 100_000, (View, "see", wait_ignores_generation), first=8),
+    Breakage(
+        "12",
         "a version from an earlier generation is accepted",
         100_000,
-        (World, "comparable", lambda self, then, now: True),
-        first=102,
+        ((World, "comparable", lambda self, then, now: True),),
+        kinds=("resign", "stop"),
+        world=ReusedVersionWorld,
+        seconds=SHORT_SECONDS,
     ),
     breakage("the store rolls back without a new generation", 50_000, (Store, "restore", same_generation), first=5),
     breakage(

@@ -357,7 +357,7 @@ CAUGHT = (
         "a rerun is not marked as a takeover",
         100_000,
         ((politics.worker.agenda, "next_turn", rerun_unmarked),),
-        first=1,
+        first=2,
     ),
     Breakage(
         "slots",

@@ -86,7 +86,7 @@ def sharing_breakage(
 
 
 PAIR_CUT_FAULTS = ("cut pair", "cut pair", "cut")
-DELAY_FAULTS = ("slow", "isolate")
+DELAY_FAULTS = ("slow", "isolate", *["late renewal"] * 6)
 RESET_FAULTS = ("slow", "slow", "reset", "reset", "reset")
 DATA_LOSS_FAULTS = ("flush", "kill", "kill", "restart")
 
@@ -113,7 +113,7 @@ CAUGHT = (
         20_000,
         (SessionLease, "extend", extend_from_response_time),
         (politics.sharing.item_term, "SESSION_LEASES", 1.0),  # so that a response can be late enough
-        first=511,
+        first=2,
         kinds=DELAY_FAULTS,
         seconds=30.0,
     ),

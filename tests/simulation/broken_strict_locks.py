@@ -110,7 +110,7 @@ CAUGHT = (
         "the readers' record is opened once they seem dead",
         *shortens_wait(0.4, sharers),
         kinds=HOLDER_FAULTS,
-        first=14,
+        first=17,
     ),
     breakage(
         "18",
@@ -135,7 +135,7 @@ CAUGHT = (
         (election.candidate, "may_open", opens_empty_cell),
         (LeaseCell, "generation", opened_cell_names_the_generation),
         kinds=LOSS_FAULTS,
-        first=15,
+        first=40,
     ),
     breakage(
         "18",
@@ -154,14 +154,14 @@ CAUGHT = (
         "memory",
         "the earlier time counts although the record has changed",
         (View, "with_earlier_sighting", earlier_time_of_any_record),
-        first=1,
+        first=9,
     ),
     breakage(
         "memory",
         "the earlier time counts although the generation has changed",
         (View, "with_earlier_sighting", earlier_time_of_any_generation),
         kinds=ROLLBACK_FAULTS,
-        first=18,
+        first=52,
     ),
     breakage(
         "memory",
@@ -174,6 +174,6 @@ CAUGHT = (
         "a wait counts from before the record was received",
         (ViewMemory, "remember", counts_from_the_request),
         kinds=HOLDER_FAULTS,
-        first=8,
+        first=12,
     ),
 )

@@ -151,7 +151,7 @@ CAUGHT = (
         "a rerun is not marked as a takeover",
         50_000,
         (ticks, "next_turn", rerun_unmarked),
-        first=5,
+        first=2,
         seconds=SHORT_SECONDS,
     ),
     tick_breakage(

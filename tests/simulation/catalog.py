@@ -25,6 +25,7 @@ from tests.simulation import (
     flushes,
     isolated_runs,
     isolation,
+    power_failures,
     priorities,
     proxy,
     reboots,
@@ -64,7 +65,7 @@ CAUGHT += failing_hosts.CAUGHT + proxy.CAUGHT + crashes.CAUGHT + retries.CAUGHT 
 CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks.CAUGHT
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
 CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT + refreshes.CAUGHT + reboots.CAUGHT
-CAUGHT += broken_strict_locks.CAUGHT + broken_entries.CAUGHT + deployments.CAUGHT
+CAUGHT += broken_strict_locks.CAUGHT + broken_entries.CAUGHT + deployments.CAUGHT + power_failures.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT + broken_crowds.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -108,6 +109,7 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *strict_locks.SIMULATIONS,
     *entries.SIMULATIONS,
     *deployments.SIMULATIONS,
+    *power_failures.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(

@@ -91,5 +91,5 @@ def breakage(what: str, may_have_writers: Callable[[FileWorld, Process], bool], 
 
 CAUGHT = (
     breakage("every new file has a clean start", lambda _world, _creator: False, first=0),
-    breakage("the creator of a new file ignores its own lock", ignores_own_lock, first=28),
+    breakage("the creator of a new file ignores its own lock", ignores_own_lock, first=32),
 )

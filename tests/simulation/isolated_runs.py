@@ -151,7 +151,7 @@ def breakage(what: str, patch: tuple[Any, str, Any], first: int = 0) -> Breakage
 
 
 CAUGHT = (
-    breakage("the deadline leaves no time for the kill", (timing, "deadlines_before", kill_at_expiry), first=11),
+    breakage("the deadline leaves no time for the kill", (timing, "deadlines_before", kill_at_expiry), first=20),
     breakage("only the worker enforces the deadline", (Run, "arm", lambda *_: None), first=7),
     breakage("the worker resigns before its run is dead", (IsolatingWorker, "wait_until_dead", lambda *_: None)),
     breakage("the watchdog does not hold the mark", (InheritedMarks, "is_locked", FakeMarks.is_locked)),

@@ -25,6 +25,8 @@ NETWORK_FAULTS = (*STANDARD_FAULTS, "kill", "kill", "reset", "reset", "isolate",
 `reset` breaks a connection. `isolate` partitions a worker from the other workers but not from the store. `cut pair`
 partitions two workers from the store but not from each other.
 """
+LATE_RENEWAL_SECONDS = 0.3 * TTL
+"""The fault `late renewal` delays a session's next response by this long, just short of the client's timeout."""
 KEEPALIVE_SECONDS = 1.5 * TTL
 """Seconds after which the kernel drops a silent connection."""
 CHECK_INTERVAL_SECONDS = 0.05
@@ -134,6 +136,11 @@ class TcpConnection:
         elif self.waiting:
             self.waiting[0].resume(self.waiting[1], response)
 
+    def respond_then_isolate(self, response: Any) -> None:
+        """Deliver a response, and then partition the client from the other workers until its session has expired."""
+        self.respond(response)
+        self.world.isolated_until[self.client] = self.world.now + 2.5 * TTL
+
     # The server's side.
 
     def leave(self) -> None:
@@ -161,7 +168,11 @@ class TcpConnection:
                 response = exc
             else:
                 stream = response[0] if isinstance(response[0], Stream) else stream
-            self.world.after(self.world.latency(), self.respond, response)
+            if stream and self.client in self.world.late_renewals:
+                self.world.late_renewals.remove(self.client)
+                self.world.after(LATE_RENEWAL_SECONDS, self.respond_then_isolate, response)
+            else:
+                self.world.after(self.world.latency(), self.respond, response)
             if stream and isinstance(response, Exception):
                 break
         if stream:
@@ -239,6 +250,7 @@ class NetworkWorld(World):
         self.ports = itertools.count(1)
         self.connections: list[TcpConnection] = []
         self.isolated_until: dict[Process, float] = {}
+        self.late_renewals: set[Process] = set()
         super().__init__(seed, faults, seconds, **more)
         self.after(CHECK_INTERVAL_SECONDS, self.check_connections)
 
@@ -261,6 +273,8 @@ class NetworkWorld(World):
             process, _ = self.fault_target(fault)
             if fault.kind == "isolate" or (fault.kind == "cut" and self.rng.random() < 0.5):
                 self.isolated_until[process] = self.now + fault.seconds
+            if fault.kind == "late renewal":
+                self.late_renewals.add(process)
             if fault.kind == "cut pair":
                 for peer in (process, self.rng.choice(self.workers)[0]):
                     peer.cut_until = self.now + 3 * fault.seconds

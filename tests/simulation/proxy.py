@@ -225,14 +225,15 @@ def identity_of_another_server(self: RestartingStore, kind: str, now: float, rng
         self.cells[name_of(IDENTITY_KEY)] = kept
 
 
-def breakage(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
-    return Breakage("8", what, 20_000, patches, PROXY_FAULTS, first=4, world=ProxyWorld)
+def breakage(what: str, *patches: tuple[Any, str, Any], first: int) -> Breakage:
+    return Breakage("8", what, 20_000, patches, PROXY_FAULTS, first=first, world=ProxyWorld)
 
 
 CAUGHT = (
-    breakage("a stray write is trusted", (connection, "demote_stray_write", trusts_stray_writes)),
+    breakage("a stray write is trusted", (connection, "demote_stray_write", trusts_stray_writes), first=6),
     breakage(
         "a proxy shards the keys, so the identity comes from another server",
         (RestartingStore, "lose", identity_of_another_server),
+        first=4,
     ),
 )

@@ -82,7 +82,7 @@ def test_at_most_one_leader_when_a_new_file_skips_the_wait() -> None:
 
 def test_at_most_one_leader_when_a_swap_lands_after_a_memcached_restart() -> None:
     """A proxy keeps connections open and buffers swaps while the server restarts."""
-    done = list(worlds(10_000, first=11, kinds=PROXY_FAULTS, make=ProxyWorld, seconds=WORLD_SECONDS))
+    done = list(worlds(20_000, first=9, kinds=PROXY_FAULTS, make=ProxyWorld, seconds=WORLD_SECONDS))
     assert sum(world.strays for world in done if isinstance(world, ProxyWorld)) > 1, (
         "too few swaps landed after a restart"
     )
@@ -204,7 +204,7 @@ def test_failing_run_is_shrunk_to_a_minimal_set_of_faults() -> None:
         return World(seed, faults, 8.0)
 
     with breakage():
-        seed = next(n for n in range(14, 50) if violates(n, random_faults(n, 6.0), make))
+        seed = next(n for n in range(8, 50) if violates(n, random_faults(n, 6.0), make))
         faults = random_faults(seed, 6.0)
         minimal = shrink(seed, faults, make)
         assert len(minimal) < len(faults) / 2

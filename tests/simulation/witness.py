@@ -142,12 +142,12 @@ CAUGHT = (
     breakage(
         "a witness of a shorter lease counts",
         (election.witness, "_decode", any_duration_counts),
-        first=9,
+        first=28,
         kinds=("flush", "flush", "cut", "kill", "pause"),  # the holder must be unable to restore its lost record
     ),
-    breakage("uptime counts as observed", (WitnessLink, "loss_fingerprint", counts_from_server_start), first=3),
+    breakage("uptime counts as observed", (WitnessLink, "loss_fingerprint", counts_from_server_start), first=5),
     breakage("the fingerprint predates the record", (WitnessLink, "loss_fingerprint", asked_before_the_read), first=0),
     breakage("the fingerprint survives a loss", (WitnessLink, "fingerprint", misses_lost_cells), first=3),
-    breakage("the fingerprint survives a rollback", (WitnessLink, "fingerprint", misses_rollbacks), first=5),
+    breakage("the fingerprint survives a rollback", (WitnessLink, "fingerprint", misses_rollbacks), first=23),
     breakage("a held record of another generation is freed", (Record, "found_in", held_counts_as_open), first=0),
 )

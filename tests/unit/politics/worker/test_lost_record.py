@@ -186,3 +186,28 @@ def test_free_lease_is_taken_in_the_attempt_that_restores_its_note() -> None:
         return {}
 
     assert candidate.attempt(plan)
+
+
+@pytest.mark.parametrize("on_failover", ["rerun", "skip"])
+@pytest.mark.parametrize(("store_age", "is_takeover"), [(0, True), (20, True), (65, True), (80, False)])
+def test_only_the_first_iteration_on_a_young_store_is_a_takeover(
+    test: Rehearsal, on_failover: Any, store_age: int, is_takeover: bool
+) -> None:
+    takeovers: list[bool] = []
+    test.store.restart()
+    test.clock.advance(store_age)
+    worker = TokenWorker(group=LEASE, iteration_length=20, on_failover=on_failover)
+    worker.start(lambda term: takeovers.append(term.takeover))
+    test.clock.advance(35)
+    assert takeovers == [is_takeover, False]
+
+
+@pytest.mark.parametrize(("on_failover", "is_takeover"), [("rerun", True), ("skip", False)])
+def test_all_buckets_run_on_a_young_store(test: Rehearsal, on_failover: Any, is_takeover: bool) -> None:
+    runs: list[tuple[int, bool]] = []
+    test.store.restart()
+    test.clock.advance(45)
+    worker = StaticQueueWorker(group=LEASE, buckets=2, iteration_length=3600, on_failover=on_failover)
+    worker.start(lambda bucket, term: runs.append((bucket, term.takeover)))
+    test.clock.advance(40)
+    assert sorted(runs) == [(0, is_takeover), (1, is_takeover)]
