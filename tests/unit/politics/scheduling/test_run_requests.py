@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from election import ask_to_resign
-from politics import Scheduler
+from politics import Group, Scheduler
 
 DUE_SECONDS = 60
 
@@ -45,3 +45,39 @@ def test_request_to_resign_from_before_the_subscription_is_noticed(fake_clock, f
         ask_to_resign(fake_store.link(), "shop/report")
         fake_clock.advance(0.25)
         assert stopped.is_set()
+
+
+@pytest.fixture
+def starts(fake_clock, register):
+    """Run `shop/report`, which ends while a slow hook holds up the polling thread. That resumes in a second."""
+    times = []
+
+    class SlowHook(Scheduler):
+        def on_event(self, event):
+            if times and (event.kind, event.group) == ("elected", "shop/other"):
+                fake_clock.wait(threading.Event(), 1.5)
+
+    jobs = SlowHook("shop", store=register)
+    jobs.cron("1 1 0 * * *", name="other")(lambda: None)
+
+    @jobs.cron("1 0 * * *")
+    def report():
+        times.append(fake_clock.now())
+        fake_clock.wait(threading.Event(), 1.2)
+
+    with jobs:
+        fake_clock.advance(DUE_SECONDS + 1.5)
+        yield times
+
+
+def test_busy_scheduler_does_not_read_its_own_release(fake_clock, register, starts):
+    register.read.reset_mock()
+    fake_clock.advance(5)
+    assert len(starts) == 1
+    assert "shop/report" not in [call.args[0] for call in register.read.call_args_list]
+
+
+def test_trigger_just_after_the_release_is_noticed_by_the_next_poll(fake_clock, fake_store, starts):
+    Group("shop/report", store=fake_store.link()).trigger()
+    fake_clock.advance(1.1)
+    assert len(starts) == 2
