@@ -33,9 +33,10 @@ def scheduler(fake_clock, started):
     return make
 
 
-def test_queued_jobs_are_not_read_again_for_each_free_thread(fake_clock, fake_store, scheduler, started):
+def test_queued_jobs_are_read_only_when_their_turn_comes(fake_clock, fake_store, scheduler, started):
     register = fake_store.link()
     register.versions = fake_store.link().versions  # this store polls by reading, which must not be counted
+    register.version = fake_store.link().version
     read = []
     read_cell = register.read
     with scheduler(register):
@@ -43,7 +44,7 @@ def test_queued_jobs_are_not_read_again_for_each_free_thread(fake_clock, fake_st
         register.read = lambda name: read.append(name) or read_cell(name)
         fake_clock.advance(len(JOBS))
     assert sorted(started) == sorted(JOBS)
-    assert max(read.count(f"shop/{name}") for name in JOBS) == 2  # when it is due, and when its turn comes
+    assert {read.count(f"shop/{name}") for name in JOBS} == {1}
 
 
 def test_queued_jobs_obey_a_pause(fake_clock, fake_store, scheduler, started):
@@ -53,6 +54,20 @@ def test_queued_jobs_obey_a_pause(fake_clock, fake_store, scheduler, started):
         group.pause()
         fake_clock.advance(len(JOBS))
     assert len(started) == 3
+
+
+@pytest.mark.parametrize("reason", ["pause", "deadline"])
+def test_skip_does_not_wait_behind_the_queue(fake_clock, fake_store, scheduler, reason):
+    jobs = scheduler(fake_store.link())
+    jobs.cron("59 0 0 * * *", name="long")(lambda: fake_clock.wait(threading.Event(), 5))
+    jobs.cron("1 1 0 * * *", name="skipped", deadline=1 if reason == "deadline" else None)(lambda: None)
+    group = Group("shop/skipped", store=fake_store.link())
+    with jobs:
+        fake_clock.advance(DUE_SECONDS - 5)
+        if reason == "pause":
+            group.pause()
+        fake_clock.advance(10)
+        assert [run.outcome for run in group.history()] == ["skipped"]
 
 
 def test_two_processes_share_the_queue_without_idling(fake_clock, fake_store, scheduler, started):
