@@ -2,10 +2,12 @@
 
 import functools
 import threading
+from unittest.mock import patch
 
 import pytest
 
 from politics import Group, Scheduler
+from politics.scheduling.job_watch import JobWatch
 
 JOBS = [f"job{number}" for number in range(20)]
 DUE_SECONDS = 60
@@ -74,6 +76,66 @@ def test_two_processes_share_the_queue_without_idling(fake_clock, fake_store, sc
     with scheduler(fake_store.link()), scheduler(fake_store.link()):
         fake_clock.advance(DUE_SECONDS + len(JOBS) / 2 - 0.5)
         assert sorted(started) == sorted(JOBS)
+
+
+@pytest.fixture
+def rows():
+    return dict.fromkeys(JOBS, "1 0 * * *")
+
+
+@pytest.fixture
+def brief_entries(fake_clock, fake_store, rows, started):
+    """Return a scheduler with one thread. Its entries take 0.07 s each, so many of them end between two polls."""
+    jobs = Scheduler("shop", store=fake_store.link(), threads=1)
+
+    @jobs.each(rows.copy, refresh=DUE_SECONDS + 0.3)
+    def report(key):
+        started.append(key)
+        fake_clock.wait(threading.Event(), 0.07)
+
+    return jobs
+
+
+def test_ending_between_polls_does_not_look_at_the_waiting_jobs(fake_clock, brief_entries, started):
+    touched = set()
+
+    def get_attribute(watch, name):
+        touched.add(watch)
+        return object.__getattribute__(watch, name)
+
+    with brief_entries:
+        fake_clock.advance(DUE_SECONDS + 0.1)
+        with patch.object(JobWatch, "__getattribute__", get_attribute):
+            fake_clock.advance(0.07)
+        assert len(started) == 3
+    assert len(touched) == 3  # the entry that has ended, the next one, and the source's job
+
+
+def test_pause_between_polls_stops_the_waiting_jobs(fake_clock, fake_store, brief_entries, started):
+    with brief_entries:
+        fake_clock.advance(DUE_SECONDS + 0.1)
+        for name in JOBS:
+            Group(f"shop/report/{name}", store=fake_store.link()).pause()
+        fake_clock.advance(5)
+    assert len(started) == 2
+
+
+def test_waiting_entries_can_be_removed_between_polls(fake_clock, brief_entries, rows, started):
+    with brief_entries:
+        fake_clock.advance(DUE_SECONDS + 0.29)
+        for name in set(JOBS) - set(started):
+            del rows[name]
+        fake_clock.advance(5)
+        assert brief_entries.running
+    assert sorted(started) == sorted(rows)
+
+
+def test_fixed_job_overtakes_the_waiting_entries_between_polls(fake_clock, brief_entries, started):
+    brief_entries.cron("1 1 0 * * *", name="fixed")(lambda: started.append("fixed"))
+    fake_clock.advance(0.5)  # so that its tick falls between two polls
+    with brief_entries:
+        fake_clock.advance(DUE_SECONDS + 5)
+    assert started.index("fixed") == 15  # so many entries start in the first second
 
 
 def skip_warnings(caplog):
