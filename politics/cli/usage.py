@@ -10,8 +10,8 @@ import itertools
 import re
 import shlex
 import shutil
-from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, ClassVar, NamedTuple
 
 from typer.core import TyperCommand, TyperGroup
 
@@ -55,6 +55,12 @@ class WrappedHelp:
             formatter.write_text(self.epilog.replace("-", NO_BREAK_HYPHEN))
 
 
+class BeforeCommand(NamedTuple):
+    """A context object whose `callback` runs once the command line has been parsed, just before the command."""
+
+    callback: Callable[[], None]
+
+
 class Command(WrappedHelp, TyperCommand):
     """A command whose help shows arguments and options as they are typed."""
 
@@ -69,6 +75,11 @@ class Command(WrappedHelp, TyperCommand):
         if not ctx.resilient_parsing:  # shell completion
             self._warn_of_repeated_options(ctx, args)
         return rest
+
+    def invoke(self, ctx: Any) -> Any:
+        if isinstance(ctx.obj, BeforeCommand):
+            ctx.obj.callback()
+        return super().invoke(ctx)
 
     def _warn_of_repeated_options(self, ctx: Any, args: list[str]) -> None:
         """Report options that take one value but got several. Wrapper scripts rely on the last one winning."""

@@ -78,7 +78,7 @@ main()
 """
 
 
-@pytest.mark.parametrize("line", ["lock report --store memory:// -- true", "call --help"])
+@pytest.mark.parametrize("line", ["lock report --store memory:// -- true", "services --store memory://"])
 def test_collector_skips_the_imports_of_a_brief_command(line: str) -> None:
     ended = run_fresh(COUNTS_OBJECTS_AT_EXIT, *line.split())
     assert ended.returncode == 0, ended.stderr
@@ -87,8 +87,22 @@ def test_collector_skips_the_imports_of_a_brief_command(line: str) -> None:
     assert enabled == "True"
 
 
+REPORTS_THE_COLLECTOR_WHILE_IT_LOCKS = """
+import gc, sys
+from politics.__main__ import main
+
+sys.addaudithook(lambda event, _: event == "subprocess.Popen" and print(gc.isenabled()))
+main()
+"""
+
+
+def test_collector_is_on_while_the_command_runs() -> None:
+    ended = run_fresh(REPORTS_THE_COLLECTOR_WHILE_IT_LOCKS, "lock", "report", "--store", "memory://", "--", "true")
+    assert ended.stdout.split()[-1] == "True"
+
+
 def test_command_that_imports_the_application_freezes_nothing() -> None:
-    *_, frozen, enabled = run_fresh(COUNTS_OBJECTS_AT_EXIT, "next", "--help").stdout.split()
+    *_, frozen, enabled = run_fresh(COUNTS_OBJECTS_AT_EXIT, "next", "0 3 * * *").stdout.split()
     assert int(frozen) <= 0
     assert enabled == "True"
 
