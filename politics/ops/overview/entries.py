@@ -17,7 +17,7 @@ def with_each(rows: Sequence[Row], siblings: Iterable[Row] = ()) -> list[Row]:
 
     Args:
         rows: the rows to return, in this order.
-        siblings: further jobs of the same `each`, if the user has named only some of its entries.
+        siblings: further jobs of the same `@jobs.each` job, if the user has named only some of its entries.
     """
     by_name = {row.group: row for row in (*siblings, *rows)}
     entries: dict[str, list[LeaseStatus]] = {name: [] for name, row in by_name.items() if row.is_source}

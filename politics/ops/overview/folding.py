@@ -11,13 +11,13 @@ from politics.health.verdict import Reason
 from politics.ops.overview.row import Row
 
 MAX_UNFOLDED = 20
-"""If an `each` has more idle entries than this, they are only counted."""
+"""If a `@jobs.each` job has more idle entries than this, they are only counted."""
 _SHARED = frozenset({Reason.SPLIT, Reason.STOPPED, Reason.ELSEWHERE, Reason.ORPHANED, Reason.IMPAIRED, Reason.PAUSED})
 """The reasons that a source's job has for the same cause as its entries, so that its row can stand for theirs."""
 
 
 def with_folding(rows: Sequence[Row], names: Collection[str]) -> list[Row]:
-    """Set `folded` and `folded_entries`. An `each` or an entry that is among the user's `names` is not folded."""
+    """Set `folded` and `folded_entries`. Entries are not folded if `names` has them or their `@jobs.each` job."""
     sources = {row.each: row for row in rows if row.each and row.is_source and row.each.name not in names}
     idle = {
         row.group: row.each

@@ -1,4 +1,4 @@
-"""A `Scheduler` with one `each`, whose rows are in a JSON file. Its jobs print their key, tick and process ID.
+"""A `Scheduler` with one `@jobs.each` job, whose rows are in a JSON file. A run prints its key, tick and PID.
 
     python -m tests.support.programs.entries ROWS '{"store": "memory://"}'
 

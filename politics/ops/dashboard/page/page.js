@@ -11,7 +11,7 @@ const HIDDEN_REFRESH_SECONDS = 30; // update interval of a background tab
 const HIDDEN_STALE_SECONDS = 150; // generous, because browsers throttle background tabs
 const VISIBLE_INCIDENTS = 5; // older incidents are collapsed
 const VISIBLE_NAMES = 12; // further groups with the same incident are counted
-const SEPARATE_ENTRIES = 3; // if more entries of one `each` have the same kind of incident, they share an item
+const SEPARATE_ENTRIES = 3; // if more entries of one source have the same kind of incident, they share an item
 const HEADLINES = [
   // The kinds of incident, most severe first, and what to say about one group or several.
   [["split"], "may have two leaders", "may have two leaders"],
@@ -151,7 +151,7 @@ function mergeIdentical(open) {
   return [...found.values()];
 }
 
-/** Return what the incidents of one kind have in common among the entries of an `each`; "" for any other group. */
+/** Return what the incidents of one kind have in common among the entries of one source; "" for any other group. */
 function siblingKey(incident) {
   const each = !incident.queue && parts[`store group ${incident.about}`]?.entry_of;
   return each ? `${headlineKind(incident)} ${each}` : "";

@@ -55,7 +55,7 @@ def test_a_scheduler_is_retired_only_once_it_has_stopped(old_store, replaces_a_w
 
 
 def shop(store, rows=None):
-    """Return a scheduler with a fixed job, and with an `each` if `rows` is given."""
+    """Return a scheduler with a fixed job, and with a `@jobs.each` job if `rows` is given."""
     jobs = Scheduler("shop", store=store)
     jobs.cron(ONCE, name="bill")(lambda: None)
     if rows:

@@ -21,7 +21,7 @@ DAY = 86_400
 
 
 class Shop:
-    """A scheduler with a fixed job and an `each`, whose source is called only when it is triggered."""
+    """A scheduler with a fixed job and a `@jobs.each` job, whose source is called only when it is triggered."""
 
     def __init__(self, clock, register):
         self.clock = clock
