@@ -314,6 +314,7 @@ CAUGHT = (
         100_000,
         ((_step, "next_step", fence_without_clock),),
         ("restart", "kill", "pause"),
+        first=4,
     ),
     Breakage("9", "a name moves to another server", 50_000, ((Link, "home", fails_over_to_another_server),), first=6),
     Breakage("10", "a forked child counts as leader", 20_000, ((World, "fork", child_leads),), first=26),
