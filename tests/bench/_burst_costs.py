@@ -161,7 +161,7 @@ class Meter:
         return {"cpu_ms": cpu_ms / self._count, "requests": next(self._requests) / self._count}
 
     def calls_per_ending(self) -> float:
-        """End slow jobs one at a time, and count the polling thread's calls. The median leaves out the polls."""
+        """End slow jobs one at a time, and count the polling thread's calls."""
         calls = itertools.count()
         slow_jobs.set()
         self._start_burst()
@@ -174,7 +174,8 @@ class Meter:
             time.sleep(CHECK_SECONDS)  # for the rest of the polling thread's pass
             samples.append(next(calls) - before)
             self._scheduler.profiler = lambda _frame, event, _argument: event == "call" and next(calls)
-        return statistics.median(samples)
+        # A poll looks at every job, and on a busy host half of the samples include one. So take the lower quartile.
+        return statistics.quantiles(samples[1:])[0]  # the first sample had no profiler
 
 
 if __name__ == "__main__":

@@ -53,7 +53,9 @@ def rows() -> Iterator[Row]:
         following = [(ours, theirs) for theirs, ours in take_turns(new_server, released, ROOT)]
         for cost in ("CPU", "time"):
             seconds = statistics.median(ours[cost] for ours, _theirs in leading + following)
+            released_seconds = statistics.median(theirs[cost] for _ours, theirs in leading + following)
+            figure = f"{seconds * 1000:.2f} / {released_seconds * 1000:.2f} ms"
             ratio = statistics.geometric_mean(
                 statistics.median(ours[cost] / theirs[cost] for ours, theirs in turns) for turns in (leading, following)
             )
-            yield f"{store}: {cost} of a lone lock / last release", f"{seconds * 1000:.2f} ms", f"{ratio:.2f}", AIM
+            yield f"{store}: {cost} of a lone lock / last release", figure, f"{ratio:.2f}", AIM
