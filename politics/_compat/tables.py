@@ -95,6 +95,7 @@ MOVED_MODULES = {
     "politics.worker.scheduler": "politics.scheduling.scheduler",
     "politics.worker.surprises": "politics.worker.cron.pitfalls",
     "politics.worker.ticks": "politics.worker.cron.ticks",
+    "politics.worker.triggers": "politics.worker.orders",
     "politics.worker.work": "politics.runtime.user_code",
 }
 """Old module path -> current path."""

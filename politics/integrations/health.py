@@ -4,7 +4,7 @@ import math
 
 from election.clock import Clock
 from election.term import metadata_at
-from politics.worker.slots import read_failures
+from politics.worker.failures import read_failures
 from politics.worker.streak import FailureStreak
 from politics.worker.yielding import FAILURES_BEFORE_YIELDING
 

@@ -11,7 +11,7 @@ from politics.ops.overview.control import unfinished_run
 from politics.worker.abandoned import remove_order
 from politics.worker.history.reader import run_history
 from politics.worker.history.runs import called_the_job
-from politics.worker.triggers import ABANDONED, AbandonedJob, read_abandoned
+from politics.worker.orders import ABANDONED, AbandonedJob, read_abandoned
 
 POLL_SECONDS = 0.1
 

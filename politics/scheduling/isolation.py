@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 
 from politics.worker.attempts import MAX_CRASHES
 from politics.worker.cron.state import Tick
-from politics.worker.slots import Cause
+from politics.worker.failures import Cause
 
 CRASHES_BEFORE_SUSPECT = 2
 """One crash is usually a failed host, whose jobs must fail over together. After this many, a job may be the cause."""

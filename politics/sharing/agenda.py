@@ -15,8 +15,8 @@ from politics.sharing.consumer import CoordinatorInfo
 from politics.sharing.progress import Progress, decode_progress
 from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import CRASHES
+from politics.worker.failures import CAUSE, DROPPED, ERROR, FAILURES, INTERRUPTIONS, SUCCEEDED, Cause, Failures
 from politics.worker.run_age import RUN_AGE
-from politics.worker.slots import CAUSE, DROPPED, ERROR, FAILURES, INTERRUPTIONS, SUCCEEDED, Cause, Failures
 
 # Metadata keys in the lease record. They are shared with older versions and must not change.
 COORDINATOR_KEY = "dealer"

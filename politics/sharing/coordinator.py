@@ -20,7 +20,7 @@ from election.term import LeaseTerm
 from politics.peers.peer import normalize_hostname
 from politics.sharing.assignment_table import AssignmentTable, ItemAssignment, ItemOutcome, ReturnedItem, Session
 from politics.sharing.progress import WINDOW_ITEMS
-from politics.worker.slots import MAX_ERROR_BYTES, Failures, first_line
+from politics.worker.failures import MAX_ERROR_BYTES, Failures, first_line
 
 FinishedItems = Sequence[tuple[int, int, str, str | None]]
 """The number, fencing token, `ItemOutcome` and result of each finished item."""

@@ -28,13 +28,14 @@ from politics.sharing.connections import LocalConnection, Network
 from politics.sharing.consumer import Connection, Consumer, CoordinatorInfo, CoordinatorLost
 from politics.sharing.coordinator import Coordinator, Endpoint
 from politics.sharing.item_term import ItemTerm, session_timeout_seconds
-from politics.worker.agenda import Agenda, Assignment, format_instant
+from politics.worker.agenda import Agenda, Assignment
 from politics.worker.attempts import MAX_CRASHES
 from politics.worker.campaign import Dependencies, TokenLifeCycle, Worker, log
-from politics.worker.cron.schedule import Zone, find_zone, to_datetime, zone_name
+from politics.worker.cron.schedule import Zone, find_zone, zone_name
 from politics.worker.executor import Work, WorkExecutor, is_done
+from politics.worker.failures import MAX_ERROR_BYTES
+from politics.worker.instants import format_instant, to_datetime
 from politics.worker.iteration import RunResult, write_metadata
-from politics.worker.slots import MAX_ERROR_BYTES
 from politics.worker.swallowed_stops import warn_if_stop_was_swallowed
 from politics.worker.term import Term
 from politics.worker.yielding import Health, failure_backoff, should_yield

@@ -7,7 +7,8 @@ from election.clock import Clock, LostEvent
 from election.testing import FakeClock
 from election.validation import check_number
 from politics.testing.turns import START_DATE
-from politics.worker.agenda import Assignment, format_instant
+from politics.worker.agenda import Assignment
+from politics.worker.instants import format_instant
 from politics.worker.term import Term
 
 LEASE_SECONDS = 10.0

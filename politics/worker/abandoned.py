@@ -18,7 +18,7 @@ from election.record import Record
 from election.runtime.forks import ProcessLocal
 from election.runtime.process_tags import own_tag
 from politics.runtime.loggers import guarded_logger
-from politics.worker.triggers import ABANDONED, AbandonedJob, read_abandoned
+from politics.worker.orders import ABANDONED, AbandonedJob, read_abandoned
 
 log = guarded_logger("politics")
 

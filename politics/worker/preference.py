@@ -3,7 +3,8 @@
 from election import Candidate, LeaseTerm
 from election.clock import Clock
 from election.record import Record
-from politics.worker.priority import BID, Standing, is_outbid, read_bid, should_bid, takeover_delay
+from politics.worker.orders import BID
+from politics.worker.priority import Standing, is_outbid, read_bid, should_bid, takeover_delay
 
 
 class Preference:

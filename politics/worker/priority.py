@@ -1,6 +1,6 @@
 """`leader_priority`: when a preferred worker asks for the lease, and who makes way for it. Pure.
 
-A healthy worker with a priority writes a *bid* into the record's orders: `{"bid": [priority, fence]}`. A leader with a
+A healthy worker with a priority writes a *bid* into the record's orders, as `[priority, fence]`. A leader with a
 lower priority then hands over between runs, and standbys with a lower priority give the bidder a short head start.
 
 - A bid only delays others. The lease is won by the usual rules, and an expired lease is never left to a bidder.
@@ -19,10 +19,9 @@ from election.lease import LeasePolicy
 from election.record import Record, State
 from election.rules import View
 from politics.worker.attempts import read_attempts
-from politics.worker.slots import Cause, read_failures, read_success
+from politics.worker.failures import Cause, read_failures, read_success
+from politics.worker.orders import BID
 
-BID = "bid"
-"""The key of the bid in a record's orders."""
 MAX_PRIORITY = 100
 HEAD_START_POLLS = 3
 """The length of a head start. The bidder needs one poll interval and a round trip."""

@@ -6,7 +6,7 @@ Like a slot's `left_ms` it is a duration, so that no reader has to compare clock
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from politics.worker.slots import FAR_MS
+from politics.worker.instants import FAR_MS
 
 RUN_AGE = "age"
 """The metadata key, in whole seconds."""

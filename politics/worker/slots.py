@@ -14,111 +14,23 @@ A slot starts every `iteration_length` seconds. The lease record's metadata desc
 - `crashes`, `errors`, `retries` and `retry_ms` count and limit the reruns of a slot. See `attempts.py`.
 """
 
-import enum
-import json
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from election.lease import LeasePolicy
-from election.record import Record, State
+from election.record import State
 from election.rules import View, is_own_takeover
 from politics.worker.attempts import Attempts, read_attempts
+from politics.worker.failures import Cause as Cause  # pickles name it here
+from politics.worker.failures import Failures, count_crash, read_failures, read_success, success_note
+from politics.worker.instants import FAR_MS
 
 RUNNING = "running"
 DONE = "done"
-FAILURES = "failures"
-ERROR = "error"
-CAUSE = "cause"
-INTERRUPTIONS = "interruptions"
-DROPPED = "dropped"
-"""The metadata keys for `Failures`. Ticks use them too."""
-SUCCEEDED = "ok_ms"
-"""The metadata key for the start of the last successful run, in milliseconds since 1970. Ticks use it too."""
-MAX_ERROR_BYTES = 100
-"""The maximum JSON size of an error in the record, which must leave room for operator commands."""
-CAUSE_BYTES = 20
-"""An error is shorter by this much if its cause is recorded too."""
-MAX_LOST_RUNS = 99
-"""The counts of interrupted and dropped runs stop here, which bounds their size in the record."""
-MANY_INTERRUPTIONS = 4
-"""This many interruptions in a row are reported. A rolling deployment may interrupt the same run a few times."""
 MAX_SLOT_NUMBER = 2**53 - 1
 """Slot numbers wrap to 1 after this, so a leader never writes one that readers reject."""
-FAR_MS = 2**42
-"""More than a century. Times in the metadata are bounded by it."""
-MAX_SLOTS_WITHOUT_YIELDING = 10
-"""A worker yields once after this many consecutive slots, even if it knows of no other worker."""
-
-
-class Cause(enum.StrEnum):
-    """What kind of failure an error describes. Decisions depend on this, never on the error's text."""
-
-    ERROR = ""
-    """The job raised, and its process carried on. This is not recorded."""
-    EXIT = "exit"
-    """The job stopped its worker, or hung and was abandoned."""
-    CRASH = "crash"
-    """The job's process died."""
-
-
-_CAUSES_BEFORE_0_5 = {
-    "its process crashed": Cause.CRASH,
-    "its time limit is over": Cause.EXIT,
-    "the worker ends": Cause.EXIT,
-}
-"""How the errors start that earlier releases record without a cause. Those releases read ours in the same way."""
-
-
-@dataclass(frozen=True, slots=True)
-class Failures:
-    """What has gone wrong with a job recently, across leaders.
-
-    Args:
-        count: the number of consecutive failures.
-        error: the first line of the last error.
-        interruptions: how often a leader has found a run unfinished without a crash, since a run last ended.
-        dropped: the runs that were skipped for being too late or after a lost record, since a run last ended.
-        cause: the kind of the last error. It is recorded only together with `error`.
-    """
-
-    count: int = 0
-    error: str = ""
-    interruptions: int = 0
-    dropped: int = 0
-    cause: Cause = Cause.ERROR
-
-    @property
-    def keeps_being_interrupted(self) -> bool:
-        """Whether the job may never finish, e.g. because it outlasts its processes."""
-        return self.interruptions >= MANY_INTERRUPTIONS
-
-    def after(self, error: str, cause: Cause = Cause.ERROR) -> "Failures":
-        """Return the state after a run that failed with `error`, or succeeded if `error` is empty."""
-        if not error:
-            return Failures()
-        return Failures(self.count + 1, first_line(error, error_bytes(cause)), cause=cause)
-
-    def after_interruption(self) -> "Failures":
-        """Return the state after a run was cut short by a shutdown, a handover or the loss of its lease."""
-        return replace(self, interruptions=min(self.interruptions + 1, MAX_LOST_RUNS))
-
-    def after_dropping(self, runs: int) -> "Failures":
-        """Return the state after skipping runs that were too late, or that a lost leader may have started."""
-        return replace(self, dropped=min(self.dropped + runs, MAX_LOST_RUNS))
-
-    def note(self) -> dict[str, Any]:
-        """Return the metadata to store."""
-        note = {FAILURES: self.count, ERROR: self.error, INTERRUPTIONS: self.interruptions, DROPPED: self.dropped}
-        if self.error:
-            note[CAUSE] = self.cause.value
-        return {key: value for key, value in note.items() if value}
-
-
-def error_bytes(cause: Cause) -> int:
-    """Return the maximum JSON size of an error with this cause."""
-    return MAX_ERROR_BYTES if cause is Cause.ERROR else MAX_ERROR_BYTES - CAUSE_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,70 +106,6 @@ def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot |
     ends = received + min(left_seconds, length)
     skipped = note.get("skipped") is True
     return Slot(number, ends, work == DONE, read_failures(note), read_attempts(note), read_success(note), skipped)
-
-
-def success_note(succeeded: int) -> dict[str, Any]:
-    """Return the metadata for the last successful run; empty if there is none."""
-    return {SUCCEEDED: succeeded} if succeeded else {}
-
-
-def read_success(note: Mapping[str, Any]) -> int:
-    """Return when the last successful run started, in milliseconds since 1970; 0 if none is recorded."""
-    started = note.get(SUCCEEDED)
-    if type(started) is int and 0 < started < FAR_MS:
-        return started
-    return 0
-
-
-def count_crash(attempts: Attempts, failures: Failures, *, rerun: bool) -> tuple[Attempts, Failures]:
-    """Return both counts after one more crash. The crashes become failures once no `rerun` follows."""
-    attempts = attempts.after_crash()
-    if rerun and not attempts.exhausted:
-        return attempts, failures
-    return attempts, Failures(failures.count + attempts.crashes, attempts.error, cause=Cause.CRASH)
-
-
-def read_failures(note: Mapping[str, Any]) -> Failures:
-    """Return the failures in a record's metadata."""
-    count = _read_count(note, FAILURES, MAX_SLOT_NUMBER)
-    error = note.get(ERROR)
-    if not count or not isinstance(error, str):
-        error = ""
-    cause = _read_cause(note, error)
-    return Failures(
-        count,
-        error=first_line(error, error_bytes(cause)),
-        cause=cause,
-        interruptions=_read_count(note, INTERRUPTIONS, MAX_LOST_RUNS),
-        dropped=_read_count(note, DROPPED, MAX_LOST_RUNS),
-    )
-
-
-def _read_cause(note: Mapping[str, Any], error: str) -> Cause:
-    if error and note.get(CAUSE) in (Cause.EXIT, Cause.CRASH):
-        return Cause(note[CAUSE])
-    for start, cause in _CAUSES_BEFORE_0_5.items():
-        if error.startswith(start):
-            return cause
-    return Cause.ERROR
-
-
-def _read_count(note: Mapping[str, Any], key: str, limit: int) -> int:
-    count = note.get(key)
-    if type(count) is int and 0 < count <= limit:
-        return count
-    return 0
-
-
-def first_line(error: str, max_bytes: int) -> str:
-    """Return the first line of an error, truncated with `…` to at most `max_bytes` bytes of JSON."""
-    line = error.strip().partition("\n")[0]
-    if len(line) < max_bytes and len(json.dumps(line)) <= max_bytes:
-        return line
-    line = line[:max_bytes]
-    while len(json.dumps(f"{line}…")) > max_bytes:
-        line = line[:-1]
-    return f"{line}…"
 
 
 def merge(known: Slot | None, seen: Slot | None) -> Slot | None:
@@ -403,42 +251,3 @@ def _retry_if_due(slot: Slot, now: float, *, paused: bool) -> Turn:
     if paused:
         return Turn(replace(slot, attempts=slot.attempts.with_retry(0)), run=False)
     return Turn(replace(slot, done=False, attempts=slot.attempts.start_retry()), run=True, takeover=True)
-
-
-@dataclass(slots=True)
-class Rivals:
-    """Tracks whether there may be other candidates than `me`, to which a worker should yield after its slot.
-
-    Yielding means pausing for a little more than one poll. A lone worker skips the pause, which would only delay its
-    slots. A standby that does not announce itself is invisible, because standing by writes nothing. So a worker also
-    yields after every tenth consecutive slot.
-    """
-
-    me: str
-    first: tuple[str, int, int] | None = None
-    """The key of the record at the first poll, whose writer may be gone."""
-    polled: bool = False
-    """Whether the first poll has happened. `first` does not show that: it is also None if there was no record."""
-    seen: bool = False
-    """Whether another candidate has written the record since then. `may_exist` forgets it after ten slots alone."""
-    slots_alone: int = 0
-    """Our consecutive slots since a rival was last seen, or since the last yield after ten of them."""
-
-    def observe(self, record: Record | None) -> None:
-        """Note who wrote the current record."""
-        key = record.key if record else None
-        if not self.polled:
-            self.polled = True
-            self.first = key
-        elif record and record.holder != self.me and key != self.first:
-            self.seen = True
-            self.slots_alone = 0
-
-    def may_exist(self, *, has_peers: bool) -> bool:
-        """Count one more slot of ours, and return whether to yield after it."""
-        self.slots_alone += 1
-        if self.slots_alone >= MAX_SLOTS_WITHOUT_YIELDING:
-            self.seen = False
-            self.slots_alone = 0
-            return True
-        return has_peers or self.seen

@@ -10,7 +10,7 @@ from election.record import Record
 from election.term import Note, metadata_at
 from politics.runtime.error_text import shorten
 from politics.runtime.outcome import Ending, Outcome
-from politics.worker.slots import MAX_ERROR_BYTES, Failures, read_failures
+from politics.worker.failures import MAX_ERROR_BYTES, Failures, read_failures
 
 RECOVERY_SECONDS = 60.0
 """Such a job may never return, so it counts as healthy again once it has run for this long."""

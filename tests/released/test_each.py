@@ -18,8 +18,8 @@ from election.record import Record
 from politics import Group, Scheduler
 from politics.worker.cron.each import is_source_record, removal_ms
 from politics.worker.cron.job_list import read_job_list
-from politics.worker.cron.schedule import NEVER_MS
 from politics.worker.cron.state import read_note
+from politics.worker.instants import NEVER_MS
 from tests.released import packages_of
 from tests.support.commands import politics
 from tests.support.processes import ROOT, Process, running

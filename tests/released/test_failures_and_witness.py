@@ -9,7 +9,7 @@ from election.testing import FakeClock, FaultyStore
 from election.witness import confirm_no_loss
 from politics import Group, TokenWorker
 from politics.worker.cron.job_list import read_job_list
-from politics.worker.slots import Cause, Failures, read_failures
+from politics.worker.failures import Cause, Failures, read_failures
 from tests.released import releases_from
 from tests.support.samples import DATA
 

@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import Any
 
 import politics.sharing.life_cycle
+from election.record import PAUSED
 from politics import Term
 from politics.sharing.agenda import ItemAgenda
 from politics.sharing.assignment_table import FENCES_PER_LEADER
-from politics.worker.agenda import PAUSED
 from politics.worker.attempts import MAX_CRASHES
 from tests.simulation.breakages import Breakage
 from tests.simulation.sharing import SharingWorld

@@ -11,8 +11,8 @@ from politics import Term
 from politics.ops.overview.control import unfinished_run
 from politics.runtime.outcome import CANCELED
 from politics.worker import slots
-from politics.worker.agenda import CANCEL
 from politics.worker.cron import ticks
+from politics.worker.orders import CANCEL
 from tests.simulation.breakages import Breakage
 from tests.simulation.retries import SlotRetryWorld, TickRetryWorld
 from tests.simulation.world import Fault, InvariantViolation, decode_or_none

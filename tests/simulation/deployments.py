@@ -22,7 +22,7 @@ from politics.scheduling.dispatcher import Dispatcher
 from politics.worker.agenda import Assignment, tick_ms
 from politics.worker.cron import ticks
 from politics.worker.cron.agenda import TickAgenda
-from politics.worker.cron.schedule import NEVER_MS
+from politics.worker.instants import NEVER_MS
 from tests.simulation.breakages import Breakage
 from tests.simulation.schedulers import DOUBT_SECONDS, SchedulerWorld
 from tests.simulation.store import DRIFT, TTL

@@ -2,7 +2,8 @@
 
 import politics.worker.preference
 import politics.worker.priority
-from politics.worker.priority import BID, Standing
+from politics.worker.orders import BID
+from politics.worker.priority import Standing
 from tests.simulation.breakages import Breakage
 from tests.simulation.failing_hosts import FailingHostWorld
 from tests.simulation.store import TTL

@@ -99,7 +99,9 @@ PURE = {
         "politics/worker/priority.py",
         "politics/worker/run_age.py",
         "politics/worker/slots.py",
-        "politics/worker/triggers.py",
+        "politics/worker/failures.py",
+        "politics/worker/instants.py",
+        "politics/worker/orders.py",
         "politics/worker/yielding.py",
     )
 }

@@ -11,8 +11,9 @@ from election import Register, look
 from election.errors import BadRecord
 from election.many_leases import try_write_orders
 from election.record import PAUSED, RETIRED, Record
-from politics.worker.agenda import TRIGGER, tick_ms
-from politics.worker.cron.each import REMOVED, removal_ms
+from politics.worker.agenda import tick_ms
+from politics.worker.cron.each import removal_ms
+from politics.worker.orders import REMOVED, TRIGGER
 
 
 def retire_entries(register: Register, names: Collection[str], source_job: str) -> set[str]:

@@ -9,7 +9,7 @@ from typing import Any
 
 from politics.runtime.error_text import summarize
 from politics.sharing.feeds.position import CheckedPosition
-from politics.worker.slots import first_line
+from politics.worker.failures import first_line
 
 DEFAULT_ATTEMPTS = 5
 """Attempts before an item is dead-lettered."""

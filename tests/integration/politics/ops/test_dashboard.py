@@ -26,8 +26,8 @@ from politics.ops.overview.entries import with_each
 from politics.ops.overview.folding import with_folding
 from politics.ops.overview.timeline import INCIDENT_KINDS, History
 from politics.peers.peer import Peer
-from politics.worker.cron.schedule import NEVER_MS
-from politics.worker.slots import Failures
+from politics.worker.failures import Failures
+from politics.worker.instants import NEVER_MS
 from tests.support import commands
 from tests.support.browser import chromium
 from tests.support.harness import MakeStage

@@ -15,7 +15,7 @@ from election.clock import SystemClock
 from election.testing import FaultyStore
 from politics.integrations import apscheduler, health
 from politics.integrations.apscheduler import SUBMITTED_MS, run_on_leader
-from politics.worker.slots import read_failures
+from politics.worker.failures import read_failures
 from tests.support.waiting import DEADLINE, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.dependency]

@@ -4,7 +4,7 @@ import pytest
 
 from election.testing import FakeClock
 from politics.integrations.health import SERVER_RESTART_SECONDS, IntegrationHealth
-from politics.worker.slots import read_failures
+from politics.worker.failures import read_failures
 from politics.worker.streak import FailureStreak
 from politics.worker.yielding import FAILURES_BEFORE_YIELDING
 

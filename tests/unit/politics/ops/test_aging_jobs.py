@@ -20,7 +20,7 @@ from politics.peers.timing import job_set_of
 from politics.sharding.balance import Owner
 from politics.worker.cron.job_list import JobListWriter
 from politics.worker.cron.state import FAILED, RAN, RUNNING, Tick
-from politics.worker.slots import Failures
+from politics.worker.failures import Failures
 from tests.support.commands import politics
 
 HOUR = 3600

@@ -20,8 +20,8 @@ from politics.ops.overview.timeline import History
 from politics.peers.obstacles import find_broken_sources
 from politics.peers.peer import SchedulerPeer, parse
 from politics.peers.timing import job_set_of
-from politics.worker.cron.schedule import NEVER_MS
-from politics.worker.slots import Failures
+from politics.worker.failures import Failures
+from politics.worker.instants import NEVER_MS
 from tests.support.overview import idle_job
 
 NOW = 1_800_000_000.0

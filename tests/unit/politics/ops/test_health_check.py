@@ -21,7 +21,8 @@ from politics.ops.overview.health_check import (
 from politics.ops.overview.timeline import History
 from politics.peers.obstacles import Obstacles
 from politics.peers.peer import Peer, SchedulerPeer
-from politics.worker.slots import Failures, Slot, merge, next_turn, read_note
+from politics.worker.failures import Failures
+from politics.worker.slots import Slot, merge, next_turn, read_note
 from tests.support.overview import HANDED_OVER, LOCK, NOON, Sample, idle_job, row, shards, silent, two_stores
 
 FREE = HANDED_OVER

@@ -8,7 +8,7 @@ from politics.ops.overview.row import Row
 from politics.ops.overview.schedulers import with_processes
 from politics.peers.peer import SchedulerPeer
 from politics.peers.timing import job_set_of
-from politics.worker.slots import Failures
+from politics.worker.failures import Failures
 
 NOW = 1_800_000_000.0
 

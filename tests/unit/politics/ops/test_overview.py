@@ -13,7 +13,7 @@ import pytest
 
 from election import Candidate, Register, StoreUnavailable, open_register
 from election.cell import LeaseCell
-from election.record import Record, State
+from election.record import PAUSED, Record, State
 from election.register import Swap
 from politics.ops.overview import listing
 from politics.ops.overview.all_groups import MAX_ROWS, SHOW_ALL_LIMIT
@@ -23,7 +23,6 @@ from politics.ops.overview.reading import read_row
 from politics.ops.overview.row import DAY, WEEK, ItemCounts, importance, is_old_lock
 from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer
-from politics.worker.agenda import PAUSED
 from tests.support.overview import NOON, Sample, idle_job, leave_locks, row
 
 _stores = (f"memory://overview{number}" for number in itertools.count(1))

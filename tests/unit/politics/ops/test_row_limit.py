@@ -20,8 +20,8 @@ from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status
 from politics.peers.peer import Peer, SchedulerPeer
 from politics.worker.cron.job_list import JobListWriter
-from politics.worker.cron.schedule import NEVER_MS
-from politics.worker.slots import Failures
+from politics.worker.failures import Failures
+from politics.worker.instants import NEVER_MS
 
 LIMIT = 5
 FAILING = Failures(3, "KeyError").note()

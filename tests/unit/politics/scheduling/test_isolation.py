@@ -10,7 +10,7 @@ from politics.worker.attempts import Attempts
 from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Every
 from politics.worker.cron.ticks import Tick, next_turn, read_note
-from politics.worker.slots import Cause, Failures
+from politics.worker.failures import Cause, Failures
 
 pytestmark = pytest.mark.slow
 

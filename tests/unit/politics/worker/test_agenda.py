@@ -16,6 +16,7 @@ from politics.worker.agenda import SlotAgenda
 from politics.worker.cron.agenda import TickAgenda
 from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Cron, Every
+from politics.worker.instants import to_datetime
 
 MINUTE = 60_000
 T = 30_000_000 * MINUTE
@@ -63,7 +64,7 @@ def test_leader_continues_from_the_recorded_tick(wall: Wall) -> None:
     assert not mine.take(seen).run
     wall.minutes = 1
     assignment = mine.take(seen)
-    assert (assignment.run, assignment.takeover, assignment.tick) == (True, False, agenda.to_datetime(T + MINUTE))
+    assert (assignment.run, assignment.takeover, assignment.tick) == (True, False, to_datetime(T + MINUTE))
     assert callable(assignment.note)
     assert assignment.note(0.0) == {"tick": T + MINUTE, "work": "running", "next": T + 2 * MINUTE, "age": 0}
     assert asked == []

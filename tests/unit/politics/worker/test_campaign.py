@@ -22,7 +22,7 @@ from politics.runtime.life_cycle import LifeCycle, is_unfinished
 from politics.runtime.time_limits import Overseer
 from politics.testing import Rehearsal, TwoWorkers, WorkerClock
 from politics.worker.campaign import Announcer, TokenLifeCycle
-from politics.worker.priority import BID
+from politics.worker.orders import BID
 from tests.support.observed_worker import GROUP, ObservedWorker, fail, wait_until_stopped
 
 # One term.

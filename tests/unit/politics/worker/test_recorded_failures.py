@@ -11,7 +11,7 @@ from election.testing import FakeClock, FaultyStore
 from politics import Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics.integrations.health import IntegrationHealth
 from politics.leading import WhileLeading, work_while_leading
-from politics.worker.slots import MANY_INTERRUPTIONS, Failures, read_failures
+from politics.worker.failures import MANY_INTERRUPTIONS, Failures, read_failures
 from politics.worker.streak import FailureStreak
 from tests.support.waiting import until
 

@@ -11,18 +11,7 @@ from hypothesis import strategies as st
 from election import LeasePolicy
 from election.record import Record, State
 from election.rules import View
-from politics.worker.slots import (
-    MAX_SLOTS_WITHOUT_YIELDING,
-    Rivals,
-    Slot,
-    Turn,
-    first_line,
-    learn,
-    may_be_lost,
-    merge,
-    next_turn,
-    read_note,
-)
+from politics.worker.slots import Slot, Turn, learn, may_be_lost, merge, next_turn, read_note
 
 LENGTH = 10.0
 RUNNING, DONE = Slot(7, 100.0), Slot(7, 100.0, done=True)
@@ -207,50 +196,3 @@ def test_slot_grid_never_drifts(length: float, start: float, leaders: list[tuple
         if turn.run and not turn.takeover:
             assert slot.ends - length == pytest.approx(now, abs=length * 1.001)
             assert slot.ends >= now - 1e-6 * max(now, 1)
-
-
-def by(holder: str, seq: int = 1) -> Record:
-    """Return a record held by this candidate."""
-    return Record(1, holder, seq, 10_000, State.OPEN)
-
-
-def test_lone_worker_yields_once_in_ten_slots() -> None:
-    rivals = Rivals("me")
-    for record in (by("old"), by("old"), by("me"), by("me", 2)):
-        rivals.observe(record)
-    assert [rivals.may_exist(has_peers=False) for _ in range(2 * MAX_SLOTS_WITHOUT_YIELDING)] == (
-        [False] * 9 + [True]
-    ) * 2
-
-
-@pytest.mark.parametrize("first", [None, by("old"), by("other"), by("me")])
-def test_worker_yields_after_seeing_another_writer(first: Record | None) -> None:
-    rivals = Rivals("me")
-    rivals.observe(first)
-    rivals.observe(by("other", 2))
-    rivals.observe(by("me"))
-    assert [rivals.may_exist(has_peers=False) for _ in range(MAX_SLOTS_WITHOUT_YIELDING + 1)] == [
-        True
-    ] * MAX_SLOTS_WITHOUT_YIELDING + [False]
-    rivals.observe(by("other", 3))
-    assert rivals.may_exist(has_peers=False)
-
-
-def test_worker_always_yields_when_it_has_peers() -> None:
-    rivals = Rivals("me")
-    rivals.observe(None)
-    assert all(rivals.may_exist(has_peers=True) for _ in range(3 * MAX_SLOTS_WITHOUT_YIELDING))
-
-
-@pytest.mark.parametrize(
-    ("error", "kept"),
-    [
-        ("no such file\nin line 3", "no such file"),
-        ("x" * 18, "x" * 18),
-        ("see https://example.com/docs", "see https://…"),
-        ("Jürgen fehlt heute", "Jürgen …"),
-    ],
-)
-def test_truncated_error_ends_with_an_ellipsis(error: str, kept: str) -> None:
-    """The limit is in bytes of JSON, where `ü` and `…` take six each."""
-    assert first_line(error, 20) == first_line(kept, 20) == kept

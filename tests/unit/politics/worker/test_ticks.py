@@ -15,7 +15,7 @@ from politics.worker.attempts import Attempts
 from politics.worker.cron import ticks
 from politics.worker.cron.catch_up import MAX_CATCH_UP_TICKS
 from politics.worker.cron.policy import CATCH_UP, TickPolicy, make_rules
-from politics.worker.cron.schedule import YEAR_9999_MS, Cron, Every
+from politics.worker.cron.schedule import Cron, Every
 from politics.worker.cron.ticks import (
     DOUBT_MS,
     FAILED,
@@ -37,7 +37,8 @@ from politics.worker.cron.ticks import (
     tick_lead_ms,
     wait,
 )
-from politics.worker.slots import FAR_MS, MAX_ERROR_BYTES, Failures
+from politics.worker.failures import MAX_ERROR_BYTES, Failures
+from politics.worker.instants import FAR_MS, YEAR_9999_MS
 
 MINUTE = 60_000
 RULES = TickPolicy("job", Every(60))

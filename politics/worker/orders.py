@@ -1,4 +1,7 @@
-"""The `trigger` and `cancel` commands in a lease record, which request and stop one run. Pure.
+"""The *orders* in a job's lease record: commands that pass from leader to leader. Pure.
+
+This module has their keys, and parses their values. `politics/ops/control.py` writes an operator's orders, and the
+agendas obey them. `PAUSED` and `RETIRED` are in `election/record.py`, because the election itself reads those two.
 
 A group has at most one trigger, in one of three forms. Older releases understand only the first, and pass the others on
 to the next leader.
@@ -15,10 +18,23 @@ therefore moves a new slot past the canceled number.
 
 from typing import NamedTuple
 
-from politics.worker.cron.schedule import YEAR_9999_MS
+from politics.worker.instants import YEAR_9999_MS
 
+TRIGGER = "trigger"
+"""The order with which `politics trigger` requests a run."""
+CANCEL = "cancel"
+"""The order with which `politics cancel` stops a run."""
+VOID = "void"
+"""The order with which `politics forget` discards a tick that a wrong clock has put in the future. See `is_void`."""
+RESUMED = "resumed"
+"""The order that replaces a schedule's pause: when it ended, in Unix milliseconds on the operator's clock."""
+REMOVED = "removed"
+"""The order that says when the source last stopped returning an entry, in Unix milliseconds."""
+BID = "bid"
+"""The order with which a preferred worker asks for the lease. See `priority.py`."""
 ABANDONED = "abandoned"
 """The order that names a canceled job that is still running without the lease. See `abandoned.py`."""
+
 MAX_TRIGGER_LENGTH = 64
 """The maximum length of a trigger id. Ids are printable ASCII, so they fit in the record."""
 MAX_BACKFILL_ID_LENGTH = 16
@@ -36,6 +52,10 @@ class AbandonedJob(NamedTuple):
     run: int
     pid: int
     tag: str
+
+
+# A pickled `LeaseStatus` may contain one. Earlier releases lack this module, but can import the class from there.
+AbandonedJob.__module__ = "politics.health.status"
 
 
 def read_abandoned(order: object) -> AbandonedJob | None:
