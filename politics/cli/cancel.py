@@ -18,7 +18,7 @@ from politics.cli.common import (
     print_wrapped,
     store_retry_policy,
 )
-from politics.cli.durations import DURATION, duration
+from politics.cli.options.durations import DURATION, duration
 from politics.ops.canceled_run import POLL_SECONDS, CanceledRun
 from politics.ops.overview.control import send_cancel
 

@@ -12,11 +12,11 @@ import typer
 from discovery.signals import SignalQueue
 from election.environment import read_variable, warn_about_literal_secret
 from election.runtime.install_hints import install_command
+from politics.cli.child.leased_command import notifying_systemd
 from politics.cli.common import ServersOption, StoreOption, bind_error_reason, join_servers, out, store_address
 from politics.cli.jobs import require_extra
-from politics.cli.leased_command import notifying_systemd
-from politics.cli.logs import LogLevel, configure
-from politics.cli.readonly import existing_register
+from politics.cli.options.readonly import existing_register
+from politics.cli.output.logs import LogLevel, configure
 from politics.settings import find_store
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from election.cell import write_orders
 from election.record import State, check_name
 from politics.cli.common import ServersOption, StoreOption, aligned, fail, open_store, out, styled
 from politics.cli.options import JsonOption
-from politics.cli.readonly import existing_register
+from politics.cli.options.readonly import existing_register
 from politics.sharing.feeds.attempts import AttemptState
 from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.state import RETRY_REQUEST_KEY

@@ -17,14 +17,14 @@ from discovery.registry import ServiceURL
 from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS
 from discovery.signals import SignalQueue
 from election.clock import uptime
+from politics.cli.child.ctrl_c import CommandInterrupted
+from politics.cli.child.leased_command import notifying_systemd, require_watchdog, start_error
 from politics.cli.common import open_store, print_error
-from politics.cli.ctrl_c import CommandInterrupted
-from politics.cli.durations import DURATION, duration
-from politics.cli.leased_command import notifying_systemd, require_watchdog, start_error
-from politics.cli.logs import LogLevel, configure
 from politics.cli.options import with_option_groups
-from politics.cli.registry import RegistryOptions
-from politics.cli.tls import ServerTLSOptions
+from politics.cli.options.durations import DURATION, duration
+from politics.cli.options.registry import RegistryOptions
+from politics.cli.options.tls import ServerTLSOptions
+from politics.cli.output.logs import LogLevel, configure
 from politics.ops.command.process_group import RunningCommand, check_executable
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)

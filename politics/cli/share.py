@@ -10,11 +10,11 @@ from typing import Annotated, Any
 
 import typer
 
+from politics.cli.child.leased_command import notifying_systemd
 from politics.cli.common import ServersOption, StoreOption, join_servers
-from politics.cli.importing import import_application
-from politics.cli.leased_command import notifying_systemd
-from politics.cli.logs import application_logging
+from politics.cli.loading.importing import import_application
 from politics.cli.options import TtlOption
+from politics.cli.output.logs import application_logging
 from politics.cli.run import LogLevelOption, reporting_user_errors
 from politics.leading.shared import Shared
 from politics.runtime.validation import check_plain_callables

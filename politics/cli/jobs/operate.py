@@ -19,7 +19,7 @@ from election.plurals import counted
 from politics.cli.common import aligned, err, fail, out, print_error, styled
 from politics.cli.jobs import require_extra
 from politics.cli.options import JsonOption, WatchOption
-from politics.cli.refresh import refresh_forever
+from politics.cli.output.refresh import refresh_forever
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs.admin import JobAdmin, JobDetails, QueueStats

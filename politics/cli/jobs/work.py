@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Annotated, cast
 
 import typer
 
-from politics.cli.durations import DURATION, duration
-from politics.cli.importing import import_target
 from politics.cli.jobs import require_extra
-from politics.cli.logs import LogLevel, application_logging
-from politics.cli.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
+from politics.cli.loading.importing import import_target
 from politics.cli.options import LogJsonOption
+from politics.cli.options.durations import DURATION, duration
+from politics.cli.options.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
+from politics.cli.output.logs import LogLevel, application_logging
 from politics.cli.run import LogLevelOption, reporting_user_errors
 from politics.runtime.daemon import LifeCycleFactory, process
 

@@ -9,7 +9,7 @@ import pytest
 from election import ElectionError, StoreUnavailable
 from election.clock import wall_ms
 from politics import Group, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
-from politics.cli.status_view import render_status
+from politics.cli.output.status_view import render_status
 from politics.health.local import local_report
 from politics.leading.leader_loop import LeaderLoop
 from politics.ops.overview.groups import GroupPoller

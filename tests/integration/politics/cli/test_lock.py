@@ -24,7 +24,8 @@ from election import Lock, StoreUnavailable, look, open_register
 from election.stores.default_store import default_store
 from election.stores.memcached.register import MemcachedRegister
 from election.stores.sqlite.register import SQLiteRegister
-from politics.cli import leased_command, lock
+from politics.cli import lock
+from politics.cli.child import leased_command
 from politics.cli.lock import InterruptibleWait
 from tests.support import warm
 from tests.support.commands import Result, politics

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from politics.cli.logs import JSONFormatter
+from politics.cli.output.logs import JSONFormatter
 from tests.support import commands
 from tests.support.processes import Process, running
 from tests.support.waiting import SOON, until

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from politics.cli.logs import LineFormatter
+from politics.cli.output.logs import LineFormatter
 from tests.support.processes import running
 from tests.support.waiting import until
 
@@ -152,7 +152,7 @@ def test_job_continues_after_a_broken_pipe(tmp_path: Path, old_store: str, where
 def test_cli_works_when_stdout_is_not_a_file() -> None:
     program = """
 import io, sys
-from politics.cli.logs import LogLevel, configure
+from politics.cli.output.logs import LogLevel, configure
 sys.stdout = io.TextIOWrapper(io.BytesIO())
 configure(LogLevel.INFO, as_json=False)
 print("heard", flush=True)
@@ -165,7 +165,7 @@ sys.exit(sys.stdout.buffer.getvalue().decode())
 def test_job_output_is_line_buffered() -> None:
     program = """
 import signal
-from politics.cli.logs import LogLevel, configure
+from politics.cli.output.logs import LogLevel, configure
 configure(LogLevel.INFO, as_json=False)
 print("works")
 signal.pause()
@@ -177,7 +177,7 @@ signal.pause()
 def test_journal_gets_the_priority_of_each_line() -> None:
     program = """
 import logging
-from politics.cli.logs import LogLevel, configure
+from politics.cli.output.logs import LogLevel, configure
 configure(LogLevel.INFO, as_json=False)
 try:
     raise ValueError("refused")

@@ -20,7 +20,7 @@ import politics.sharing.feeds.sources
 from discovery.errors import CannotTravel
 from election import BadPolicy, BadStoreURL, look, open_register
 from politics import feed, items, lines, rows
-from politics.cli.status_json import json_row
+from politics.cli.output.status_json import json_row
 from politics.leading import Options
 from politics.ops.overview.reading import read_row
 from tests.support.commands import politics as command

@@ -21,7 +21,7 @@ from election.record import Record, State
 from election.rules import View
 from election.testing import FakeClock
 from politics.cli import common
-from politics.cli.leased_command import EXIT_LEASE_LOST, run_while
+from politics.cli.child.leased_command import EXIT_LEASE_LOST, run_while
 from politics.cli.lock import InterruptibleWait, parse_period
 from politics.ops.command.leases import (
     MAX_PERIOD_SECONDS,

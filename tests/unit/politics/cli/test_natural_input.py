@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from politics import Scheduler, run_history
+from politics.cli.output.usage import Command
 from politics.cli.schedules import parse_instant
-from politics.cli.usage import Command
 from tests.support.commands import politics
 from tests.support.waiting import until
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from politics.cli.status_view import render_status
+from politics.cli.output.status_view import render_status
 from politics.health.status import LeaseState, Trigger
 from politics.ops.overview.row import ItemCounts
 from politics.ops.overview.summaries import detail_lines

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from election.observation import Observation
-from politics.cli.status_json import json_row
-from politics.cli.status_view import render_status, render_to_fit
+from politics.cli.output.status_json import json_row
+from politics.cli.output.status_view import render_status, render_to_fit
 from politics.health.each import source_verdict
 from politics.health.status import JobKind, LeaseState, LeaseStatus, Process, Trigger
 from politics.health.verdict import Evidence

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from election.record import State
-from politics.cli.status_json import json_row
-from politics.cli.status_view import render_status
+from politics.cli.output.status_json import json_row
+from politics.cli.output.status_view import render_status
 from politics.health.verdict import HUNG_AFTER_SECONDS, LATE_AFTER_SECONDS, UNUSED_AFTER_SECONDS
 from politics.ops.overview.health_check import (
     MAX_REPORTED_PROBLEMS,

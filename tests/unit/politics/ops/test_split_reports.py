@@ -6,8 +6,8 @@ import pytest
 
 from election.record import State
 from election.stores.memory import MemoryRegister
-from politics.cli.status_json import json_row
-from politics.cli.status_view import render_status, render_to_fit
+from politics.cli.output.status_json import json_row
+from politics.cli.output.status_view import render_status, render_to_fit
 from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import check_problems, check_recent_runs
 from politics.ops.overview.summaries import detail_lines

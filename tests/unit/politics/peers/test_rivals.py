@@ -7,7 +7,7 @@ import pytest
 
 from election import Candidate
 from election.stores.memory import MemoryRegister
-from politics.cli.status_json import json_row
+from politics.cli.output.status_json import json_row
 from politics.ops.doctor.findings import Level, check_peers
 from politics.ops.overview.announced import from_announcements
 from politics.ops.overview.groups import GroupPoller

@@ -1,4 +1,7 @@
-"""The options that several commands share. The store options are in `common`."""
+"""The options that several commands share, and the code that interprets them.
+
+Single options are in this file, and each family has a module. The store options are in `politics/cli/common.py`.
+"""
 
 import dataclasses
 import functools
@@ -8,7 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
-from politics.cli.durations import DURATION, duration
+from politics.cli.options.durations import DURATION, duration
 
 CommandArgument = Annotated[list[str], typer.Argument(metavar="-- COMMAND", help="The command to run.")]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 import politics as package
 from politics.cli import COMMANDS, SECTIONS, load
 from politics.cli.common import aligned
-from politics.cli.usage import Command
+from politics.cli.output.usage import Command
 from tests.support import warm
 from tests.support.commands import politics
 from tests.support.terminal import terminal

@@ -14,8 +14,8 @@ from typing import Any
 
 import typer
 
-from politics.cli.logs import reenable_logging
-from politics.cli.namesakes import reporting_namesakes
+from politics.cli.loading.namesakes import reporting_namesakes
+from politics.cli.output.logs import reenable_logging
 from politics.runtime.loggers import guarded_logger
 
 log = guarded_logger("politics")

@@ -14,8 +14,8 @@ import typer
 
 from discovery.signals import SignalQueue
 from election.clock import SystemClock
+from politics.cli.child.ctrl_c import CommandInterrupted
 from politics.cli.common import fail, print_error
-from politics.cli.ctrl_c import CommandInterrupted
 from politics.ops.command.process_group import RunningCommand, explain_start_error
 from politics.runtime.systemd import ServiceManager
 from politics.settings import service_manager

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 JOBS = "added = []\n"
 LOAD = """
 import sys
-from politics.cli.importing import import_application
+from politics.cli.loading.importing import import_application
 sys.path += sys.argv[2:]
 module = import_application(sys.argv[1])
 assert import_application(sys.argv[1]) is module

@@ -15,7 +15,7 @@ from discovery.registry.url import ServiceQuery
 from discovery.remote import TLS, Client
 from discovery.rings import RingFinger
 from politics.cli.common import ServersOption, fail, print_error
-from politics.cli.readonly import existing_register
+from politics.cli.options.readonly import existing_register
 from politics.settings import interfaces
 
 RING_TIMEOUT_SECONDS = 2.0

@@ -1,0 +1,1 @@
+"""Imports the application that a command names, and explains what goes wrong. Start at `importing.py`."""
