@@ -20,7 +20,7 @@ from politics.cli.common import (
 )
 from politics.cli.options.durations import DURATION, duration
 from politics.ops.canceled_run import POLL_SECONDS, CanceledRun
-from politics.ops.overview.control import send_cancel
+from politics.ops.control import send_cancel
 
 MAX_RETRY_SECONDS = 2.0
 EXIT_NOT_STOPPED = 75

@@ -1,4 +1,5 @@
 """The logic behind the operator commands: `status`, `doctor`, `dashboard` and `lock`.
 
 Start reading at `overview`, which turns lease records into what `status` and the dashboard display.
+`control.py` writes an operator's orders, such as a pause or a trigger.
 """

@@ -7,7 +7,7 @@ from election.clock import SystemClock, wall_ms
 from election.record import Record, State
 from election.runtime.process_tags import TAG_LENGTH, is_alive
 from politics.health.status import read_status
-from politics.ops.overview.control import unfinished_run
+from politics.ops.control import unfinished_run
 from politics.worker.abandoned import remove_order
 from politics.worker.history.reader import run_history
 from politics.worker.history.runs import called_the_job

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from election import Register, look
 from election.clock import SystemClock
-from politics.ops.overview.control import CommandRejected, UnknownEntry, is_in_use, send_trigger
+from politics.ops.control import CommandRejected, UnknownEntry, is_in_use, send_trigger
 from politics.ops.triggered_run import POLL_SECONDS, TriggeredRun
 
 NEW_ENTRY_SECONDS = 15.0

@@ -8,7 +8,7 @@ import politics.worker.agenda
 import politics.worker.iteration
 from election import Event
 from politics import Term
-from politics.ops.overview.control import unfinished_run
+from politics.ops.control import unfinished_run
 from politics.runtime.outcome import CANCELED
 from politics.worker import slots
 from politics.worker.cron import ticks

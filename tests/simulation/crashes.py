@@ -9,7 +9,7 @@ import politics.worker.cron.agenda
 from election import Event
 from election.events import EventKind
 from election.record import PAUSED
-from politics.ops.overview.control import merge_commands
+from politics.ops.control import merge_commands
 from politics.worker.attempts import MAX_CRASHES, Attempts
 from politics.worker.cron import ticks
 from tests.simulation.broken_ticks import tick_breakage

@@ -10,7 +10,7 @@ from election import Register
 from election.cell import LeaseCell
 from election.record import PAUSED, Record, State
 from election.register import Swap
-from politics.ops.overview.reading import read_row
+from politics.ops.overview.polling.reading import read_row
 from politics.ops.overview.row import Row
 from politics.peers.peer import Peer
 from politics.sharding.balance import Owner

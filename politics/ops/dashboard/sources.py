@@ -20,12 +20,12 @@ from election.clock import SystemClock
 from election.retries import LogThrottle
 from election.stores.descriptions import store_kind
 from politics.ops.dashboard.parts import PageParts
+from politics.ops.dashboard.timeline import History
 from politics.ops.dashboard.write_errors import WriteErrors
-from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.incidents import MIN_INCIDENT_SECONDS, IncidentLog
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.ops.overview.services import describe_service
 from politics.ops.overview.summaries import store_errors
-from politics.ops.overview.timeline import History
 from politics.peers.directory import MULTICAST_RETRY_SECONDS, listening
 from politics.peers.peer import Peer
 from politics.runtime.loggers import guarded_logger

@@ -1,7 +1,6 @@
-"""The model of groups and services that the CLI and the dashboard display, and the operator commands on them.
+"""The model of groups and services that the CLI and the dashboard display.
 
-Start reading at `row`: a `Row` is a group's `LeaseStatus` and its processes, and `politics.health` judges it. `groups`
-polls the store for rows. `timeline` remembers successive rows for the dashboard, and the other modules render them.
-`entries` groups the jobs of `Scheduler.each`, and `folding` hides the idle ones from screens.
-`add_ons` loads the readers for shards, buckets and feeds.
+Start reading at `row.py`: a `Row` is a group's `LeaseStatus` and its processes, and `politics.health` judges it.
+`polling/` builds the rows, and `add_ons.py` loads the readers for shards, buckets and feeds. The other modules turn
+rows into words and results. The table of `politics status` is laid out in `politics/cli/output/status_view.py`.
 """

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from election import Register, StoreUnavailable
 from politics.health.status import LeaseStatus
 from politics.health.verdict import Problem, worst_first
-from politics.ops.overview.groups import GroupPoller, no_discovery
+from politics.ops.overview.polling.groups import GroupPoller, no_discovery
 from politics.peers.directory import is_shared
 from politics.peers.roster import RosterReader
 

@@ -12,9 +12,9 @@ from politics import Group, Scheduler, ShardWorker, StaticQueueWorker, TokenWork
 from politics.cli.output.status_view import render_status
 from politics.health.local import local_report
 from politics.leading.leader_loop import LeaderLoop
-from politics.ops.overview.groups import GroupPoller
+from politics.ops.dashboard.timeline import History
 from politics.ops.overview.health_check import Status, check_problems
-from politics.ops.overview.timeline import History
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.peers.peer import Peer, SchedulerPeer
 from politics.runtime.daemon import Daemon
 from politics.testing import Rehearsal

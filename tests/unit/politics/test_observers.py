@@ -26,8 +26,8 @@ from politics.metrics import Metrics
 from politics.metrics.server import _Endpoints
 from politics.metrics.store_check import StoreCheck
 from politics.monitoring.workers import leases_of
-from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status, check_problems
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.peers.peer import Peer, SchedulerPeer
 from politics.runtime.daemon import subscribe
 

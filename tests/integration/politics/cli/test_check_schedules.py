@@ -13,7 +13,7 @@ import pytest
 from election import open_register
 from politics import Group, Retry, Scheduler, Term, TokenWorker
 from politics.cli import check as check_module
-from politics.ops.overview.control import send_trigger
+from politics.ops.control import send_trigger
 from tests.support.commands import politics
 from tests.support.processes import running
 from tests.support.servers.memcached import Memcached

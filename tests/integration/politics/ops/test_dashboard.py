@@ -22,9 +22,9 @@ from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.app import Dashboard
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.server import serving
-from politics.ops.overview.entries import with_each
+from politics.ops.dashboard.timeline import INCIDENT_KINDS, History
 from politics.ops.overview.folding import with_folding
-from politics.ops.overview.timeline import INCIDENT_KINDS, History
+from politics.ops.overview.polling.entries import with_each
 from politics.peers.peer import Peer
 from politics.worker.failures import Failures
 from politics.worker.instants import NEVER_MS

@@ -8,9 +8,9 @@ from functools import partial
 from election import open_register
 from politics import TokenWorker
 from politics.ops.dashboard import write_errors
+from politics.ops.dashboard.timeline import History
 from politics.ops.dashboard.write_errors import WriteErrors
-from politics.ops.overview.groups import GroupPoller
-from politics.ops.overview.timeline import History
+from politics.ops.overview.polling.groups import GroupPoller
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import until
 

@@ -11,8 +11,8 @@ import typer
 
 from election.stores.memory import MemoryRegister
 from politics.cli import check as check_module
-from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status
+from politics.ops.overview.polling.groups import GroupPoller
 from tests.support.overview import NOON, row, two_stores
 from tests.support.waiting import DEADLINE
 

@@ -7,7 +7,7 @@ from election.cell import write_orders
 from election.record import PAUSED, is_retired
 from election.testing import Fault
 from politics import Scheduler
-from politics.ops.overview.control import CommandRejected, retire_all
+from politics.ops.control import CommandRejected, retire_all
 from politics.ops.pause import set_paused
 
 JOBS = ["shop/a", "shop/b", "shop/c"]

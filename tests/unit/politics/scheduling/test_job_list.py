@@ -9,7 +9,7 @@ import pytest
 from election import ElectionError, Lock, look, open_register
 from election.record import PAUSED
 from politics import Group, Scheduler, TokenWorker
-from politics.ops.overview.control import retire
+from politics.ops.control import retire
 from politics.worker.cron.job_list import (
     EVICTION_CHECK_SECONDS,
     RECHECK_SECONDS,

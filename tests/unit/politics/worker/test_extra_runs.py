@@ -10,7 +10,7 @@ import pytest
 from election import BadPolicy
 from election.record import Record, State
 from politics import Retry, Scheduler, StaticQueueWorker, TokenWorker, run_history
-from politics.ops.overview.control import CommandRejected, send_commands, send_trigger
+from politics.ops.control import CommandRejected, send_commands, send_trigger
 from politics.worker.attempts import MAX_ERRORS, MAX_RETRIES, Attempts
 from politics.worker.cron import ticks
 from politics.worker.cron.schedule import CronList

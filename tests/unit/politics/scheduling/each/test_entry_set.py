@@ -11,7 +11,7 @@ import pytest
 from election import look
 from election.record import is_retired
 from politics import Group, Scheduler
-from politics.ops.overview.control import retire_all
+from politics.ops.control import retire_all
 from politics.runtime.daemon import life_cycle_of
 from politics.scheduling.each import entry_set, rows
 from politics.worker.cron.each import removal_ms

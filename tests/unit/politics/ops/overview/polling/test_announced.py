@@ -3,7 +3,7 @@
 import pytest
 
 from politics.health.status import LeaseStatus
-from politics.ops.overview.announced import from_announcements
+from politics.ops.overview.polling.announced import from_announcements
 from politics.ops.overview.row import Row
 from politics.peers.peer import Peer
 

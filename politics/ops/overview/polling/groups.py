@@ -12,18 +12,18 @@ from functools import partial
 
 from election import Register, StoreUnavailable
 from politics.health.status import JobKind, LeaseState
-from politics.ops.overview.all_groups import MAX_ROWS, SHOW_ALL_LIMIT, AllGroups
-from politics.ops.overview.entries import sources_of_waiting, with_each
 from politics.ops.overview.folding import with_folding
-from politics.ops.overview.named_groups import NamedGroups
-from politics.ops.overview.permits import permit_hint, possible_permits
-from politics.ops.overview.processes import LiveProcesses, with_abandoned_job, with_processes_elsewhere
-from politics.ops.overview.reading import RowReader
-from politics.ops.overview.recent_runs import RecentRuns
-from politics.ops.overview.restarts import restart_note
+from politics.ops.overview.polling.all_groups import MAX_ROWS, SHOW_ALL_LIMIT, AllGroups
+from politics.ops.overview.polling.entries import sources_of_waiting, with_each
+from politics.ops.overview.polling.named_groups import NamedGroups
+from politics.ops.overview.polling.permits import permit_hint, possible_permits
+from politics.ops.overview.polling.processes import LiveProcesses, with_abandoned_job, with_processes_elsewhere
+from politics.ops.overview.polling.reading import RowReader
+from politics.ops.overview.polling.recent_runs import RecentRuns
+from politics.ops.overview.polling.restarts import restart_note
+from politics.ops.overview.polling.schedulers import with_processes
+from politics.ops.overview.polling.snapshot import PollCache
 from politics.ops.overview.row import Row
-from politics.ops.overview.schedulers import with_processes
-from politics.ops.overview.snapshot import PollCache
 from politics.peers.peer import Peer, display_name
 from politics.peers.roster import RosterReader
 from politics.worker.cron.each import SOURCE_KEY

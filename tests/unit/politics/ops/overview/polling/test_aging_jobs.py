@@ -11,9 +11,9 @@ from election import look, open_register
 from election.cell import LeaseCell
 from election.clock import SystemClock
 from election.record import Record, State
-from politics.ops.overview.control import retire
-from politics.ops.overview.groups import GroupPoller
+from politics.ops.control import retire
 from politics.ops.overview.health_check import Status, check_problems, check_recent_runs
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.peers.obstacles import Obstacles
 from politics.peers.peer import SchedulerPeer
 from politics.peers.timing import job_set_of
@@ -182,7 +182,7 @@ def test_forgotten_worker_does_not_hide_the_scheduler_that_replaced_it(shop, str
 
 
 def test_watching_status_follows_a_name_from_a_scheduler_to_a_worker(shop, monkeypatch):
-    monkeypatch.setattr("politics.ops.overview.named_groups.LIST_JOBS_SECONDS", 0.0)
+    monkeypatch.setattr("politics.ops.overview.polling.named_groups.LIST_JOBS_SECONDS", 0.0)
     shop.job("shop/bill", ago=60)
     poller = GroupPoller(shop.register, "", ["shop"], list)
     assert [row.group for row in poller.poll()] == ["shop/bill"]

@@ -14,7 +14,7 @@ STATUS = """
 import json, sys
 import politics.cli.status
 from election import open_register
-from politics.ops.overview.groups import GroupPoller, no_discovery
+from politics.ops.overview.polling.groups import GroupPoller, no_discovery
 
 register = open_register("memory://")
 for name, data in json.load(sys.stdin).items():

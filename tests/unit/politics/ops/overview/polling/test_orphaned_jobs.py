@@ -4,8 +4,8 @@ import pytest
 
 from politics.health.status import JobKind, LeaseState, LeaseStatus, Process
 from politics.ops.overview.health_check import Status, check_problems
+from politics.ops.overview.polling.schedulers import with_processes
 from politics.ops.overview.row import Row
-from politics.ops.overview.schedulers import with_processes
 from politics.peers.peer import SchedulerPeer
 from politics.peers.timing import job_set_of
 from politics.worker.failures import Failures

@@ -7,9 +7,9 @@ import pytest
 from election import Lock, look
 from election.record import State
 from politics import Peer, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
-from politics.ops.overview.control import retire
-from politics.ops.overview.groups import GroupPoller
+from politics.ops.control import retire
 from politics.ops.overview.health_check import Status, check_problems
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.sharing.feeds.state import FeedState
 
 GROUP = "reports/eu/daily"

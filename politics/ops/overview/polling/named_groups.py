@@ -13,10 +13,10 @@ from election.stores.pages import name_pages
 from politics.health.status import JobKind
 from politics.health.verdict import Evidence, is_unused
 from politics.ops.overview.add_ons import is_sharded, read_shards
-from politics.ops.overview.prefixes import names_under, recorded_groups
-from politics.ops.overview.processes import LiveProcesses
+from politics.ops.overview.polling.prefixes import names_under, recorded_groups
+from politics.ops.overview.polling.processes import LiveProcesses
+from politics.ops.overview.polling.snapshot import PollCache
 from politics.ops.overview.row import Row
-from politics.ops.overview.snapshot import PollCache
 from politics.peers.peer import has_job
 from politics.worker.cron.each import announced_names
 from politics.worker.cron.job_list import decode_jobs, list_key, overflow_key, read_job_list

@@ -10,13 +10,13 @@ from politics.cli.output.status_view import render_status, render_to_fit
 from politics.health.each import source_verdict
 from politics.health.status import JobKind, LeaseState, LeaseStatus, Process, Trigger
 from politics.health.verdict import Evidence
-from politics.ops.overview.entries import sources_of_waiting, with_each
+from politics.ops.dashboard.timeline import History
 from politics.ops.overview.folding import MAX_UNFOLDED, with_folding
 from politics.ops.overview.health_check import MAX_REPORTED_PROBLEMS, Status, check_problems, check_recent_runs
 from politics.ops.overview.incidents import MAX_INCIDENTS
+from politics.ops.overview.polling.entries import sources_of_waiting, with_each
+from politics.ops.overview.polling.schedulers import with_processes
 from politics.ops.overview.row import Row
-from politics.ops.overview.schedulers import with_processes
-from politics.ops.overview.timeline import History
 from politics.peers.obstacles import find_broken_sources
 from politics.peers.peer import SchedulerPeer, parse
 from politics.peers.timing import job_set_of

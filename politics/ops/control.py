@@ -21,8 +21,8 @@ from election.many_leases import SentOrders, try_write_orders
 from election.record import PAUSED, RETIRED, Record, State, is_retired
 from election.stores.pages import name_pages
 from politics.ops.overview.add_ons import has_items, is_failure_record, is_sharded
-from politics.ops.overview.permits import permit_hint
-from politics.ops.overview.snapshot import PollCache
+from politics.ops.overview.polling.permits import permit_hint
+from politics.ops.overview.polling.snapshot import PollCache
 from politics.worker.cron.each import removal_ms, source_job_name
 from politics.worker.cron.scheduler_jobs import find_source_job, scheduler_jobs
 from politics.worker.cron.ticks import RUNNING, read_note
@@ -41,6 +41,11 @@ class UnknownEntry(CommandRejected):
     """Raised for a name under a `Scheduler.each` that no process runs. Its row may be new, or may be gone."""
 
     source_job = ""
+
+
+# `Group` raises these to the application, so this path of earlier releases is in pickles and in an event's `reason`.
+CommandRejected.__module__ = "politics.ops.overview.control"
+UnknownEntry.__module__ = "politics.ops.overview.control"
 
 
 def send_commands(

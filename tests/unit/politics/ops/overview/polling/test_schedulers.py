@@ -12,8 +12,8 @@ from election.clock import SystemClock
 from election.record import Record, State
 from election.register import Cell
 from election.stores.memory import MemoryRegister
-from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status, check_problems
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.peers.peer import SchedulerPeer, parse
 from politics.worker.cron.job_list import JobListWriter
 from politics.worker.cron.state import INTERRUPTED, RAN, Tick

@@ -10,6 +10,7 @@ from election.record import State
 from politics.cli.output.status_json import json_row
 from politics.cli.output.status_view import render_status
 from politics.health.verdict import HUNG_AFTER_SECONDS, LATE_AFTER_SECONDS, UNUSED_AFTER_SECONDS
+from politics.ops.dashboard.timeline import History
 from politics.ops.overview.health_check import (
     MAX_REPORTED_PROBLEMS,
     Status,
@@ -18,7 +19,6 @@ from politics.ops.overview.health_check import (
     format_result,
     own_groups,
 )
-from politics.ops.overview.timeline import History
 from politics.peers.obstacles import Obstacles
 from politics.peers.peer import Peer, SchedulerPeer
 from politics.worker.failures import Failures

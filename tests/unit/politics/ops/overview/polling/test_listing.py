@@ -9,8 +9,8 @@ from election.locks.rules import SHARERS_KEY
 from election.record import decode
 from election.register import PagedNames
 from election.stores.memory import MemoryRegister
-from politics.ops.overview import listing
-from politics.ops.overview.groups import GroupPoller
+from politics.ops.overview.polling import listing
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.peers.peer import Peer
 from tests.support.old_stores import age_store
 from tests.support.overview import leave_locks

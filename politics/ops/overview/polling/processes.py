@@ -10,9 +10,9 @@ from election.record import MAX_HOST_LENGTH
 from election.runtime.process_tags import is_alive
 from politics.health.status import Process
 from politics.health.verdict import Reason
-from politics.ops.overview.restarts import with_current_identity
+from politics.ops.overview.polling.restarts import with_current_identity
+from politics.ops.overview.polling.snapshot import PollCache
 from politics.ops.overview.row import Row
-from politics.ops.overview.snapshot import PollCache
 from politics.peers.peer import Peer, SchedulerPeer, display_name, distinct_stores, obstacles_of, union
 from politics.peers.roster import RosterReader
 

@@ -9,7 +9,7 @@ from election import StoreUnavailable
 from election.record import State, shorten_name
 from politics.health.divided_work import read_or_none
 from politics.health.status import JobKind, read_status
-from politics.ops.overview.snapshot import PollCache
+from politics.ops.overview.polling.snapshot import PollCache
 
 PERMIT_PROBES = 16
 """How many names to try. A semaphore takes its permits in random order, so the first may never have been used."""

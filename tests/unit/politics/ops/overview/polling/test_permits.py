@@ -7,10 +7,10 @@ from collections.abc import Iterator
 import pytest
 
 from election import Lock, Register, open_register
-from politics.ops.overview.groups import GroupPoller, no_discovery
 from politics.ops.overview.health_check import Status, check_problems, check_recent_runs
-from politics.ops.overview.permits import permit_hint
-from politics.ops.overview.snapshot import PollCache
+from politics.ops.overview.polling.groups import GroupPoller, no_discovery
+from politics.ops.overview.polling.permits import permit_hint
+from politics.ops.overview.polling.snapshot import PollCache
 from tests.support.overview import leave_locks
 
 

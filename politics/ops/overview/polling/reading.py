@@ -10,9 +10,9 @@ from election.record import Record, State, is_retired
 from politics.health.divided_work import RecordReader
 from politics.health.status import LeaseState, LeaseStatus, read_status
 from politics.ops.overview.add_ons import Prefetch, is_sharded, read_items, read_shards
+from politics.ops.overview.polling.snapshot import PollCache
+from politics.ops.overview.polling.write_times import WriteTimes
 from politics.ops.overview.row import Row
-from politics.ops.overview.snapshot import PollCache
-from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer, distinct_stores
 from politics.peers.rivals import rivals_among
 from politics.worker.cron.ticks import DOUBT_MS

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from election import Register, StoreUnavailable
 from politics.health.status import JobKind
 from politics.health.verdict import Severity, worst_level
-from politics.ops.overview.listing import Listing
+from politics.ops.overview.polling.listing import Listing
+from politics.ops.overview.polling.snapshot import PollCache
 from politics.ops.overview.row import Row, importance
-from politics.ops.overview.snapshot import PollCache
 
 REMEMBER_GROUP_SECONDS = 3600.0
 """How long a known group is still polled after it is no longer announced or listed."""

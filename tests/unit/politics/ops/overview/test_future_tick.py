@@ -6,9 +6,9 @@ from election.record import Record, State
 from election.stores.memory import MemoryRegister
 from politics.health.status import read_status
 from politics.ops.overview.health_check import Status, check_problems, check_recent_runs
-from politics.ops.overview.reading import RowReader
+from politics.ops.overview.polling.reading import RowReader
+from politics.ops.overview.polling.snapshot import PollCache
 from politics.ops.overview.row import Row
-from politics.ops.overview.snapshot import PollCache
 from politics.worker.cron.state import RAN, Tick
 
 NOW = 1_800_000_000

@@ -15,13 +15,13 @@ from election import Candidate, Register, StoreUnavailable, open_register
 from election.cell import LeaseCell
 from election.record import PAUSED, Record, State
 from election.register import Swap
-from politics.ops.overview import listing
-from politics.ops.overview.all_groups import MAX_ROWS, SHOW_ALL_LIMIT
-from politics.ops.overview.control import CommandRejected, send_commands
-from politics.ops.overview.groups import GroupPoller
-from politics.ops.overview.reading import read_row
+from politics.ops.control import CommandRejected, send_commands
+from politics.ops.overview.polling import listing
+from politics.ops.overview.polling.all_groups import MAX_ROWS, SHOW_ALL_LIMIT
+from politics.ops.overview.polling.groups import GroupPoller
+from politics.ops.overview.polling.reading import read_row
+from politics.ops.overview.polling.write_times import WriteTimes
 from politics.ops.overview.row import DAY, WEEK, ItemCounts, importance, is_old_lock
-from politics.ops.overview.write_times import WriteTimes
 from politics.peers.peer import Peer
 from tests.support.overview import NOON, Sample, idle_job, leave_locks, row
 

@@ -9,8 +9,8 @@ from election.clock import SystemClock
 from election.register import Cell
 from election.stores.pages import name_pages
 from politics.ops.overview.add_ons import first_shards, is_failure_record, is_sharded
+from politics.ops.overview.polling.snapshot import BATCH_SIZE, PollCache
 from politics.ops.overview.row import is_old_lock
-from politics.ops.overview.snapshot import BATCH_SIZE, PollCache
 
 BACKOFF_FACTOR = 10.0
 """A large store is left alone for this many times as long as its listing takes. Visible and discovered groups are still

@@ -11,7 +11,7 @@ from dataclasses import replace
 from election import Register, StoreUnavailable
 from election.stores.descriptions import public_url, store_kind
 from election.stores.prefix import adapter_of
-from politics.ops.overview.snapshot import PollCache
+from politics.ops.overview.polling.snapshot import PollCache
 from politics.peers.directory import is_shared
 from politics.peers.membership import IDENTITY_RECHECK_SECONDS
 from politics.peers.peer import Peer

@@ -13,7 +13,7 @@ from typing import Any
 
 from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import FIRST_ELECTION_SECONDS, Reason
-from politics.ops.overview.activity import Activity
+from politics.ops.dashboard.activity import Activity
 from politics.ops.overview.folding import fixed_jobs_first, folded_label
 from politics.ops.overview.incidents import HOUR, MAX_INCIDENTS, MIN_INCIDENT_SECONDS, IncidentLog
 from politics.ops.overview.row import NO_LEADER, Row

@@ -15,9 +15,9 @@ from election.cell import LeaseCell
 from election.clock import SystemClock
 from election.record import State
 from politics.cli import check
-from politics.ops.overview import all_groups, named_groups
-from politics.ops.overview.groups import GroupPoller
 from politics.ops.overview.health_check import Status
+from politics.ops.overview.polling import all_groups, named_groups
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.peers.peer import Peer, SchedulerPeer
 from politics.worker.cron.job_list import JobListWriter
 from politics.worker.failures import Failures

@@ -8,10 +8,10 @@ from election.record import State
 from election.stores.memory import MemoryRegister
 from politics.cli.output.status_json import json_row
 from politics.cli.output.status_view import render_status, render_to_fit
-from politics.ops.overview.groups import GroupPoller
+from politics.ops.dashboard.timeline import History
 from politics.ops.overview.health_check import check_problems, check_recent_runs
+from politics.ops.overview.polling.groups import GroupPoller
 from politics.ops.overview.summaries import detail_lines
-from politics.ops.overview.timeline import History
 from politics.peers.peer import Peer, SchedulerPeer
 from politics.peers.splits import MAX_NAMED, describe_stores, split_remedies
 from tests.support.overview import NOON, idle_job, row, shards

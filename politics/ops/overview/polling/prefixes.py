@@ -6,8 +6,8 @@ from election.errors import BadPolicy, BadRecord
 from election.record import Record
 from politics.health.status import JobKind, read_status
 from politics.ops.overview.add_ons import is_failure_record, read_items
-from politics.ops.overview.listing import groups_of
-from politics.ops.overview.snapshot import PollCache
+from politics.ops.overview.polling.listing import groups_of
+from politics.ops.overview.polling.snapshot import PollCache
 
 
 def names_under(prefix: str, names: Iterable[str]) -> set[str]:
