@@ -51,8 +51,8 @@ from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.error_text import mask_passwords, safe_repr
-from politics.runtime.ignored_settings import warn_of_class_settings
 from politics.runtime.loggers import guarded_logger
+from politics.runtime.mistakes.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import check_plain_callables
 from politics.settings import find_store
 from politics.worker.streak import FailureStreak

@@ -9,7 +9,7 @@ from election.durations import Duration
 from politics.name_clash import check_name_clash
 from politics.peers.peer import Peer, PeerChange
 from politics.runtime import inside_run
-from politics.runtime.familiar_names import advise_on_keywords
+from politics.runtime.mistakes.familiar_names import advise_on_keywords
 from politics.settings import heartbeat
 
 if TYPE_CHECKING:

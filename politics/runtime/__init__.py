@@ -18,16 +18,10 @@ A *run*, which is one call of a job:
 - `awaitable_results.py` and `event_loop.py` run an async job.
 - `outcome.py` classifies how the job ended, and `error_text.py` describes its error.
 
-Other processes:
+Around them:
 
-- `child_processes.py` decides which children end with a job. It finds them through `process_tree.py` and `pools.py`.
-- `watchdog.py` is the *watchdog*, a process that kills a command or an isolated run before its lease ends.
-  `deadline_guard.py` starts it.
-
-Hints for users:
-
-- `validation.py`, `familiar_names.py` and `ignored_settings.py` find mistakes in a worker's class and settings.
-- `sigterm_handler.py` warns when `process` replaces the application's SIGTERM handler.
-- `reloader.py` warns of a development server's reloader, `takeovers.py` logs a failover, and `stack.py` reads stacks.
+- `processes/` ends other processes: a job's children, a locked command and an isolated run.
+- `validation.py` rejects an invalid job or setting, and `mistakes/` points out what is probably not intended.
+- `takeovers.py` logs a failover, and `stack.py` reads stacks and tracebacks.
 - `terminal_size.py` keeps output visible under `COLUMNS=0`.
 """

@@ -10,8 +10,8 @@ from election.runtime.loggers import enable_loggers
 from politics.runtime import django
 from politics.runtime.error_text import causes_of, message_of
 from politics.runtime.loggers import guarded_logger
+from politics.runtime.mistakes.reloader import warn_if_in_reloader_parent
 from politics.runtime.outcome import MainThreadEnded, WorkNeverRan
-from politics.runtime.reloader import warn_if_in_reloader_parent
 from politics.runtime.validation import describe_unrun_result
 
 log = guarded_logger("politics")

@@ -13,9 +13,9 @@ from election.durations import YEAR_SECONDS, to_seconds
 from election.runtime.callables import signature
 from election.runtime.greenlets import in_event_loop
 from politics._compat.subclasses import is_application_attribute, is_time_limit, may_be_application_name
-from politics.runtime.familiar_names import warn_of_familiar_attributes
-from politics.runtime.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
 from politics.runtime.loggers import guarded_logger
+from politics.runtime.mistakes.familiar_names import warn_of_familiar_attributes
+from politics.runtime.mistakes.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
 from politics.runtime.stack import package_of
 from politics.runtime.term_parameter import check_call, keeps_default, report_term_parameter
 

@@ -12,7 +12,7 @@ from election.runtime.enum_names import warn_of_enum_names
 from politics.runtime import refusals
 from politics.runtime.awaitable_results import preload_asyncio
 from politics.runtime.daemon import Daemon, is_running
-from politics.runtime.familiar_names import advising_on_keywords
+from politics.runtime.mistakes.familiar_names import advising_on_keywords
 from politics.runtime.term_parameter import check_call
 from politics.runtime.validation import check_duration, check_time_limit
 from politics.scheduling.each.source import ScheduleSource

@@ -14,8 +14,8 @@ from politics._compat.tables import MEMBER_PICKLE_KEYS
 from politics.peers.member import Member, check_member, set_options, with_options_signature
 from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.runtime.daemon import Daemon, run_in_foreground
-from politics.runtime.familiar_names import OtherVerb
-from politics.runtime.ignored_settings import warn_ignored
+from politics.runtime.mistakes.familiar_names import OtherVerb
+from politics.runtime.mistakes.ignored_settings import warn_ignored
 from politics.runtime.validation import (
     check_duration,
     check_job,

@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 from election import Event
 from election.events import EventKind
-from politics.runtime.watchdog import children_of
+from politics.runtime.processes.watchdog import children_of
 from tests.bench import sized
 from tests.bench._empty_job import EmptyJob
 from tests.bench.election import Row
@@ -28,7 +28,7 @@ ONE_RUN = """
 import json, logging, sys, threading
 
 STARTS = ("subprocess.Popen", "os.fork", "os.posix_spawn", "os.system")
-MACHINERY = ("politics.worker.isolated.", "politics.runtime.deadline_guard", "multiprocessing")
+MACHINERY = ("politics.worker.isolated.", "politics.runtime.processes.deadline_guard", "multiprocessing")
 started = []
 sys.addaudithook(lambda name, _: name in STARTS and started.append(name))
 

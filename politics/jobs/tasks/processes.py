@@ -17,7 +17,7 @@ from politics.runtime.daemon import EXIT_TIMED_OUT
 from politics.runtime.error_text import describe_exit
 from politics.runtime.life_cycle import LifeCycle
 from politics.runtime.loggers import guarded_logger
-from politics.runtime.process_tree import TERMINATE_SECONDS, can_list_children
+from politics.runtime.processes.process_tree import TERMINATE_SECONDS, can_list_children
 
 log = guarded_logger("politics")
 

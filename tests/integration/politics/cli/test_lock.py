@@ -713,7 +713,7 @@ def test_ctrl_z_stops_the_job_and_fg_continues_it(locks: Locks, terminal: Termin
 STOPPED_AT_BIRTH = """
 import os, subprocess, sys
 from election.clock import CLOCK_ID
-from politics.runtime import watchdog
+from politics.runtime.processes import watchdog
 command = [sys.executable, "-I", "-S", watchdog.__file__, str(os.getpid()), str(CLOCK_ID)]
 dog = subprocess.Popen(command, stdin=subprocess.PIPE)
 subprocess.run(["sh", "-c", "kill -STOP $$; echo continued"], check=True)

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 from election.clock import CLOCK_ID
-from politics.runtime import watchdog
+from politics.runtime.processes import watchdog
 
 _SCRIPT = "import sys; sys.path.append(sys.argv.pop(1)); import watchdog; watchdog.main()"
 """The watchdog's `python -c` script. Importing the module this way also works from a zip file."""

@@ -10,7 +10,7 @@ from typing import ParamSpec, TypeVar
 
 from election.runtime.missing_method import MissingMethod
 from politics._compat.subclasses import uses_attribute
-from politics.runtime.ignored_settings import warn_ignored
+from politics.runtime.mistakes.ignored_settings import warn_ignored
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -23,11 +23,11 @@ from concurrent.futures import BrokenExecutor
 from contextvars import ContextVar
 
 from election.runtime.forks import fork_detector
-from politics.runtime import pools
 from politics.runtime.error_text import causes_of
 from politics.runtime.loggers import guarded_logger
-from politics.runtime.pools import pool_pids as pool_pids
-from politics.runtime.process_tree import (
+from politics.runtime.processes import pools
+from politics.runtime.processes.pools import pool_pids as pool_pids
+from politics.runtime.processes.process_tree import (
     ChildProcess,
     can_list_children,
     child_pids,

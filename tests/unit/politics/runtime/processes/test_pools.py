@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from politics.runtime import pools
+from politics.runtime.processes import pools
 
 SPAWN = multiprocessing.get_context("spawn")
 

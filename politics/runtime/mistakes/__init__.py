@@ -1,0 +1,4 @@
+"""Finds likely mistakes in an application, such as a setting that has no effect, and says how to correct them.
+
+Each module looks for one kind of mistake. Nothing here takes part in an election.
+"""
