@@ -10,7 +10,7 @@ from discovery.http.cookies import CookieTranslator
 from discovery.http.urls import HttpEndpoint, ServiceRequest, http_endpoint
 from discovery.loggers import guarded_logger
 from discovery.registry import Registry
-from discovery.registry.finder import Finder
+from discovery.registry.client.finder import Finder
 from discovery.registry.url import ServiceQuery
 from election.clock import uptime
 from election.durations import Duration, to_seconds

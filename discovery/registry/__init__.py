@@ -4,11 +4,12 @@ Each process announces its services and caches all announcements, so a lookup is
 Ruby's Distribunaut.
 """
 
-# Start reading at `registry.py`.
+# Start reading at `registry.py`. `provider/` announces services, `client/` finds and calls them, and `lending/` grants
+# loans. The modules here are the public API, and what both sides share: offers, and the transports that carry them.
 
 from discovery.beacon.dnssd import DnsSdService
+from discovery.registry.client.finder import ServiceProxy
 from discovery.registry.distributed import Distributed, default_registry, distributable, use_registry
-from discovery.registry.finder import ServiceProxy
 from discovery.registry.loan import Loan
 from discovery.registry.offer import Provider, Service
 from discovery.registry.registry import Registry

@@ -14,7 +14,7 @@ import typer
 from discovery import Registry
 from discovery.errors import DiscoveryError
 from discovery.registry import ServiceURL
-from discovery.registry.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS
+from discovery.registry.provider.health import CHECK_INTERVAL_SECONDS, CHECK_TIMEOUT_SECONDS
 from discovery.signals import SignalQueue
 from election.clock import uptime
 from politics.cli.child.ctrl_c import CommandInterrupted

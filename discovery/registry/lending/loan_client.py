@@ -5,7 +5,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from discovery.registry.hangs import HangMonitor, HangWatch
+from discovery.registry.client.hangs import HangMonitor, HangWatch
 from discovery.remote import objects
 from discovery.remote.address import Address
 from discovery.remote.client import Call, Client

@@ -26,8 +26,10 @@ from discovery.errors import (
     ServiceNotFound,
     ServiceTaken,
 )
-from discovery.registry import Service, distributed, finder, publisher, use_registry
-from discovery.registry.publisher import RIVAL_WAIT_SECONDS
+from discovery.registry import Service, distributed, use_registry
+from discovery.registry.client import finder
+from discovery.registry.provider import publisher
+from discovery.registry.provider.publisher import RIVAL_WAIT_SECONDS
 from discovery.registry.url import ServiceURL
 from discovery.remote import TLS
 from election.clock import uptime

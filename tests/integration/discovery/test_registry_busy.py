@@ -11,7 +11,7 @@ import pytest
 
 from discovery import Registry, RingServer
 from discovery.errors import ConnectionLost
-from discovery.registry import recheck
+from discovery.registry.client import recheck
 from discovery.remote import Address, Client, Server, address_of, within
 from discovery.remote.client import Call
 from discovery.remote.framing import MessageSocket

@@ -11,7 +11,8 @@ import pytest
 
 from discovery import Registry
 from discovery.errors import BadTime, ConnectionLost
-from discovery.registry import finder, shutdown
+from discovery.registry import shutdown
+from discovery.registry.client import finder
 from tests.support.processes import python
 from tests.support.waiting import DEADLINE, until
 

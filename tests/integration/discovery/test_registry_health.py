@@ -12,8 +12,8 @@ import pytest
 
 from discovery import Registry
 from discovery.errors import BadURL
-from discovery.registry.health import STARTUP_POLL_SECONDS
-from discovery.registry.http_check import HTTPCheck
+from discovery.registry.provider.health import STARTUP_POLL_SECONDS
+from discovery.registry.provider.http_check import HTTPCheck
 from discovery.remote import TLS
 from election.stores.memory import MemoryRegister
 from tests.support.certificates import make_certificates

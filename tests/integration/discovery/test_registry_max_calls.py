@@ -10,7 +10,7 @@ import pytest
 
 from discovery import Registry
 from discovery.errors import CallTimeout, NoSuchObject, RequestCanceled, ServiceOnLoan, ServiceOverloaded
-from discovery.registry.probes import responds
+from discovery.registry.client.probes import responds
 from discovery.remote import AsyncProxy, address_of
 from discovery.remote.client import Call
 from election.stores.memory import MemoryRegister

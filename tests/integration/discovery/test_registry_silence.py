@@ -14,7 +14,7 @@ import pytest
 
 from discovery import Registry, RingServer
 from discovery.errors import ConnectionLost, LoanLost, ServiceNotFound, ServiceOnLoan
-from discovery.registry import hangs, recheck
+from discovery.registry.client import hangs, recheck
 from discovery.registry.lending import waiter
 from discovery.remote import Client, Server, address_of, within
 from discovery.remote.framing import MessageSocket

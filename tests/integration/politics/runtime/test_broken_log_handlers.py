@@ -94,7 +94,12 @@ importlib.import_module(sys.argv[1]).log.warning("our record")
 
 @pytest.mark.parametrize(
     "module",
-    ["election.renewer", "discovery.registry.health", "discovery.remote.listener", "politics.integrations.logs"],
+    [
+        "election.renewer",
+        "discovery.registry.provider.health",
+        "discovery.remote.listener",
+        "politics.integrations.logs",
+    ],
 )
 def test_logger_is_guarded_in_a_process_without_a_worker(module):
     ended = run_python(LOGS_THROUGH_A_BROKEN_FILTER, module)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from discovery.registry.leadership import check_leadership
+from discovery.registry.provider.leadership import check_leadership
 from politics import Group, LeadershipLost, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
 from politics.testing import Rehearsal
 

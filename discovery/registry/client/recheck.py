@@ -8,8 +8,8 @@ import threading
 from collections import deque
 from math import inf
 
+from discovery.registry.client.probes import is_alive
 from discovery.registry.offer import Offer
-from discovery.registry.probes import is_alive
 from discovery.registry.transport import OfferTransport
 from discovery.registry.view import MAX_UNREACHABLE_OFFERS, ServiceView, Wanted
 from discovery.remote.client import Client

@@ -2,7 +2,7 @@
 
 import pytest
 
-from discovery.registry.hangs import HangWatch
+from discovery.registry.client.hangs import HangWatch
 
 SERVER = ("localhost", 1)
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from math import inf
 
 from discovery.loggers import guarded_logger
-from discovery.registry.probes import responds
+from discovery.registry.client.probes import responds
 from discovery.remote.address import Address
 from discovery.remote.client import Client
 from discovery.remote.framing import MessageSocket

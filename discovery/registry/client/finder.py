@@ -33,10 +33,10 @@ from discovery.errors import (
     ServiceOverloaded,
 )
 from discovery.loggers import guarded_logger
-from discovery.registry.hangs import HangMonitor, HangWatch, Server
+from discovery.registry.client.hangs import HangMonitor, HangWatch, Server
+from discovery.registry.client.probes import is_alive, responds
+from discovery.registry.client.recheck import RECHECK_SECONDS, Rechecker
 from discovery.registry.offer import Offer, remote_address
-from discovery.registry.probes import is_alive, responds
-from discovery.registry.recheck import RECHECK_SECONDS, Rechecker
 from discovery.registry.shutdown import CLOSING_CALL_SECONDS
 from discovery.registry.transport import OfferTransport
 from discovery.registry.view import ServiceView, Wanted

@@ -9,7 +9,12 @@ import pytest
 from discovery.errors import ServiceTaken
 from discovery.registry.lending.lender import LoanEndpoint
 from discovery.registry.offer import Offer, Service
-from discovery.registry.publisher import LISTEN_SECONDS, RIVAL_WAIT_SECONDS, SLOW_REPLY_ANNOUNCEMENTS, Publisher
+from discovery.registry.provider.publisher import (
+    LISTEN_SECONDS,
+    RIVAL_WAIT_SECONDS,
+    SLOW_REPLY_ANNOUNCEMENTS,
+    Publisher,
+)
 from discovery.registry.transport import OfferTransport
 from discovery.registry.url import ServiceURL
 from discovery.registry.view import ServiceView
@@ -44,7 +49,7 @@ def draft(name: str, *, shared: bool = False) -> Offer:
 def test_large_network_waits_for_the_full_reply_window(
     others: int, seconds: list[float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("discovery.registry.publisher.uptime", lambda: 100.0)
+    monkeypatch.setattr("discovery.registry.provider.publisher.uptime", lambda: 100.0)
     view, waits, where = ServiceView(), Waits(), ServiceURL("app", "Taken")
     view.put(Offer("service-ffffffffffffffff", Service(*where, "http://x.example.com", ""), ""))
     publisher = Publisher(

@@ -5,11 +5,11 @@ from functools import partial
 
 from discovery.errors import DiscoveryError
 from discovery.loggers import guarded_logger
-from discovery.registry.dnssd import StandardRecords
-from discovery.registry.health import HealthMonitor
-from discovery.registry.leadership import LeaderTerm, when_lost
 from discovery.registry.offer import Offer
-from discovery.registry.publisher import Publisher
+from discovery.registry.provider.dnssd import StandardRecords
+from discovery.registry.provider.health import HealthMonitor
+from discovery.registry.provider.leadership import LeaderTerm, when_lost
+from discovery.registry.provider.publisher import Publisher
 
 log = guarded_logger("discovery")
 

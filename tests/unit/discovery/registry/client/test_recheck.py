@@ -5,7 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from discovery.registry import recheck, view
+from discovery.registry import view
+from discovery.registry.client import recheck
 from discovery.registry.offer import Offer, Service
 from discovery.remote.address import Address
 
