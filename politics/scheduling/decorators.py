@@ -17,7 +17,7 @@ from politics.runtime.term_parameter import check_call
 from politics.runtime.validation import check_duration, check_time_limit
 from politics.scheduling.each.source import ScheduleSource
 from politics.scheduling.each.values import ScheduleValue
-from politics.scheduling.job_definition import JobDefinition, checked_entry_job, checked_job
+from politics.scheduling.job_definition import JobDefinition, StoredDefinition, checked_entry_job, checked_job
 from politics.worker.attempts import Retry, read_on_error
 from politics.worker.cron.each import source_job_name
 from politics.worker.cron.policy import make_rules
@@ -57,7 +57,7 @@ class SchedulerDecorators(Daemon):
 
     group: str
     policy: LeasePolicy
-    _politics_jobs: dict[str, JobDefinition]
+    _politics_jobs: dict[str, StoredDefinition]
     _isolation_by_job: Mapping[str, bool] = MappingProxyType({})
     """The jobs that have their own `isolate_runs`, by lease name. It is replaced, never changed in place."""
     _politics_sources: Mapping[str, ScheduleSource] = MappingProxyType({})
@@ -200,11 +200,12 @@ class SchedulerDecorators(Daemon):
         options = _Options(
             catch_up, deadline, jitter, on_overrun, on_failover, on_error, name, time_limit, isolate_runs
         )
-        settings = self._politics_check_options(schedule, options)
+        rule_options, retry, limit = self._politics_check_options(schedule, options)
 
         def decorate(work: F) -> F:
             job = self._politics_choose_name(work, name)
-            entry_job = (schedule, checked_entry_job(self.group, job, work), *settings)
+            checked = checked_entry_job(self.group, job, work)
+            entry_job = JobDefinition(schedule, checked, rule_options, retry, limit)
             self._politics_set_isolation(job, isolate_runs)
             self._politics_add_source(ScheduleSource(job, source, refresh_seconds, zone, entry_job))
             return work
@@ -247,15 +248,20 @@ class SchedulerDecorators(Daemon):
 
     def _politics_add(self, schedule: Schedule, options: _Options) -> Callable[[F], F]:
         """Return the decorator that registers a fixed job, which is any job but an entry of `@jobs.each`."""
-        settings = self._politics_check_options(schedule, options)
+        rule_options, retry, limit = self._politics_check_options(schedule, options)
 
         def decorate(work: F) -> F:
             job = self._politics_choose_name(work, options.name)
             self._politics_set_isolation(job, options.isolate_runs)
-            self._politics_jobs[job] = (schedule, checked_job(self.group, job, work), *settings)
+            checked = checked_job(self.group, job, work)
+            self._politics_jobs[job] = JobDefinition(schedule, checked, rule_options, retry, limit)
             return work
 
         return decorate
+
+    def _politics_definitions(self) -> dict[str, JobDefinition]:
+        """Return the fixed jobs by lease name."""
+        return {name: JobDefinition(*stored) for name, stored in self._politics_jobs.items()}
 
     def _politics_add_source(self, source: ScheduleSource) -> None:
         """Register a source, and the *source's job*, `NAME/_source`.
@@ -274,7 +280,7 @@ class SchedulerDecorators(Daemon):
     def _politics_check_options(
         self, schedule: Schedule, options: _Options
     ) -> tuple[dict[str, Any], bool | Retry, float | None]:
-        """Validate a decorator's options, and return the last three values of a `JobDefinition`."""
+        """Validate a decorator's options, and return the `rule_options`, `retry` and `time_limit` of its job."""
         self._politics_prepare_change(f"Add all jobs before starting it. {EACH_ADVICE}")
         on_error = self._politics_on_error if options.on_error is _INHERITED else options.on_error
         check_policies(options.on_failover, on_error, "tick")
