@@ -26,9 +26,8 @@ from politics.leading.cancellation import Canceler
 from politics.leading.leader_loop import LeaderLoop, Options, pause_after_term, report_term
 from politics.runtime.loggers import guarded_logger
 from politics.runtime.outcome import classify
-from politics.runtime.term_parameter import report_term_parameter
+from politics.runtime.term_parameter import accepting_term, is_async, report_term_parameter
 from politics.runtime.user_code import async_user_code
-from politics.runtime.validation import accepting_term, is_async
 from politics.worker.streak import FailureStreak
 
 log = guarded_logger("politics")

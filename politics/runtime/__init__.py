@@ -13,7 +13,7 @@ A *run*, which is one call of a job:
 
 - `supervisor.py` calls the job under its lease, and stops or abandons it. `protocols.py` says what a term must offer.
 - `time_limits.py` has the *overseer*, a thread that tells the supervisor when a job is late.
-- `term_parameter.py` decides whether a parameter with a default gets the term.
+- `term_parameter.py` decides whether the job gets the term as an argument.
 - `user_code.py` wraps the call, with `django.py` for database connections.
 - `awaitable_results.py` and `event_loop.py` run an async job.
 - `outcome.py` classifies how the job ended, and `error_text.py` describes its error.

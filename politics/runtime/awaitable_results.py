@@ -9,7 +9,7 @@ from election import LeaseTerm
 from election.runtime.callables import innermost, layers_of
 from politics.runtime import inside_run
 from politics.runtime.protocols import TermT, WorkTerm
-from politics.runtime.validation import WithoutTerm, is_async
+from politics.runtime.term_parameter import WithoutTerm, is_async
 
 
 def preload_asyncio(work: object) -> None:

@@ -1,83 +1,24 @@
-"""Start-up checks for mistakes in a worker class that would otherwise lose its job silently."""
+"""Rejects a job, a hook or a setting that cannot work."""
 
-import difflib
-import functools
 import inspect
-from collections.abc import Callable, Container, Iterable, Sequence
-from operator import attrgetter
-from typing import Any, TypeVar
-from weakref import WeakValueDictionary
+from collections.abc import Container, Iterable, Sequence
+from typing import Any
 
 from election import BadPolicy
 from election.durations import YEAR_SECONDS, to_seconds
 from election.runtime.callables import signature
 from election.runtime.greenlets import in_event_loop
-from politics._compat.subclasses import is_application_attribute, is_time_limit, may_be_application_name
-from politics.runtime.loggers import guarded_logger
-from politics.runtime.mistakes.familiar_names import warn_of_familiar_attributes
-from politics.runtime.mistakes.ignored_settings import log_warning, warn_ignored, warn_of_shadowed_settings
-from politics.runtime.stack import package_of
-from politics.runtime.term_parameter import check_call, keeps_default, report_term_parameter
-
-log = guarded_logger("politics")
-
-METHODS = ("perform", "eligible", "on_elected", "on_lost", "on_event")
-
-_CALLER_PACKAGES = {"politics", "asyncio", "concurrent", "importlib", "_frozen_importlib", "_frozen_importlib_external"}
-"""Packages whose frames are trimmed from the top of an application's traceback."""
-E = TypeVar("E", bound=BaseException)
-T = TypeVar("T")
+from politics._compat.subclasses import is_application_attribute, is_time_limit
+from politics.runtime.mistakes.ignored_settings import warn_ignored
+from politics.runtime.mistakes.misspellings import METHODS
+from politics.runtime.mistakes.redefined_class import warn_if_class_redefined
+from politics.runtime.term_parameter import WithoutTerm as WithoutTerm  # pickles name it here
+from politics.runtime.term_parameter import accepting_term, is_async, report_term_parameter
 
 _GENERATORS = (
     (inspect.isasyncgenfunction, "an async generator"),
     (inspect.isgeneratorfunction, "a generator"),
 )
-
-
-def check_misspellings(
-    worker: object, base: type, methods: Sequence[str] = METHODS, *, is_cron: Callable[[object], bool] | None = None
-) -> None:
-    """Reject a class attribute that is spelled almost like a setting or method, and would be ignored.
-
-    Names that start with `_` are accepted. A near miss is also accepted if the same class or a subclass sets the
-    correct name, but not if only a parent class does: the attribute may be a misspelled override. An attribute that
-    may belong to the application only causes a warning.
-
-    Args:
-        worker: an instance of the application's class.
-        base: the library class, which has all the methods and annotates all the settings.
-        methods: the methods that may be overridden.
-        is_cron: as for `warn_of_familiar_attributes`.
-
-    Raises:
-        BadPolicy: an attribute is misspelled.
-    """
-    cls = type(worker)
-    annotated = [name for owner in base.__mro__ for name in inspect.get_annotations(owner)]
-    settings = [name for name in annotated if not name.startswith("_")]
-    warn_of_shadowed_settings(cls, base, settings)
-    warn_of_familiar_attributes(worker, base, settings, is_cron)
-    defined: set[str] = set()
-    application_classes = cls.__mro__[: cls.__mro__.index(base)]
-    for owner in application_classes:
-        defined |= vars(owner).keys()
-        for name, value in vars(owner).items():
-            if name.startswith("_") or hasattr(base, name):
-                continue
-            if callable(value):
-                kind = "method"
-                intended = _closest_match(name, methods)
-            else:
-                kind = "setting"
-                intended = _closest_match(name, settings)
-            if intended and intended not in defined:
-                message = (
-                    f"{cls.__name__}.{name} is not a {kind} of {base.__name__}: "
-                    f"did you mean {intended}? If it is your own attribute, prefix it with an underscore"
-                )
-                if not may_be_application_name(worker, intended, value):
-                    raise BadPolicy(message)
-                log_warning(message)
 
 
 def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] = METHODS) -> Any:
@@ -117,51 +58,8 @@ def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] =
     except TypeError as exc:  # otherwise every iteration would fail, perhaps first at 3 a.m.
         raise BadPolicy(f"{name} calls its job as {call}, which fails: {exc}") from exc
     report_term_parameter(worker.group, job, *arguments)
-    _warn_if_class_redefined(worker)
+    warn_if_class_redefined(worker)
     return checked
-
-
-class WithoutTerm:
-    """Calls a job without its last argument, the term. Unlike a closure, it can be pickled."""
-
-    def __init__(self, job: Callable[..., Any]) -> None:
-        self.job = job
-
-    def __call__(self, *arguments: object) -> Any:
-        """Call the job, and return its result."""
-        return self.job(*arguments[:-1])
-
-
-def accepting_term(job: Callable[..., T], *arguments: str) -> Callable[..., T]:
-    """Return a callable that takes these arguments, and passes the last one, the term, only if `job` accepts it.
-
-    If the term would replace a default, `term_parameter.py` decides.
-
-    Raises:
-        TypeError: the job cannot be called either way.
-    """
-    other_arguments = arguments[:-1]
-    try:
-        check_call(job, *arguments)
-    except TypeError as problem:
-        try:
-            check_call(job, *other_arguments)
-        except TypeError:
-            raise problem from None
-        if other_arguments and "term" in signature(job).parameters:  # it would get the shard or bucket as `term`
-            raise
-        return WithoutTerm(job)
-    if keeps_default(job, *arguments):
-        return WithoutTerm(job)
-    return job
-
-
-def is_async(function: object) -> bool:
-    """Return whether calling this function, method, partial or callable object returns a coroutine."""
-    while isinstance(function, functools.partial | WithoutTerm):
-        function = function.job if isinstance(function, WithoutTerm) else function.func
-    call = getattr(type(function), "__call__", None)  # noqa: B004 (this method may be async, too)
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
 
 
 def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], work: str = "") -> None:
@@ -234,37 +132,6 @@ def describe_unrun_result(result: object) -> str:
     return ""
 
 
-_started = WeakValueDictionary[int, Any]()  # keyed by `id`, because a dataclass may be unhashable
-
-
-def _warn_if_class_redefined(worker: Any) -> None:
-    """Warn if a worker from an earlier definition of the same class is still running in the same group.
-
-    Streamlit reruns its script on every click, and people rerun notebook cells. The old worker keeps winning elections.
-    """
-    cls = type(worker)
-    identity = attrgetter("__class__.__module__", "__class__.__qualname__", "group")
-    started = [ref() for ref in _started.valuerefs()]  # `values()` fails if another thread starts a worker
-    others = [other for other in started if other and type(other) is not cls and _is_in_elections(other)]
-    if any(identity(other) == identity(worker) for other in others):
-        message = "%s: an earlier %s is still running; call stop() before redefining the class"
-        log.warning(message, worker.group, cls.__name__)
-    _started[id(worker)] = worker
-
-
-def _is_in_elections(worker: Any) -> bool:
-    life_cycle = worker._politics_life_cycle  # reading `running` would have a side effect: see `refusals.py`
-    return life_cycle is not None and life_cycle.alive and not life_cycle.refused
-
-
-def trim_traceback(error: E) -> E:
-    """Remove our own frames from the top of the error's traceback, and return the error."""
-    frames = error.__traceback__
-    while frames and package_of(frames.tb_frame) in _CALLER_PACKAGES:
-        frames = frames.tb_next
-    return error.with_traceback(frames)
-
-
 def check_not_in_event_loop(caller: str) -> None:
     """Raise `RuntimeError` if this thread is running an event loop, which the blocking `caller` would freeze."""
     if in_event_loop():
@@ -272,8 +139,3 @@ def check_not_in_event_loop(caller: str) -> None:
             f"{caller} blocks until the worker stops, and would freeze this thread's event loop. "
             "Use `await asyncio.to_thread(worker.process)`, or start() and stop()"
         )
-
-
-def _closest_match(name: str, known: Iterable[str]) -> str | None:
-    matches = difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.8)
-    return matches[0] if matches else None

@@ -16,13 +16,8 @@ from politics.runtime.awaitable_results import awaiting_result, preload_asyncio
 from politics.runtime.daemon import Daemon, run_in_foreground
 from politics.runtime.mistakes.familiar_names import OtherVerb
 from politics.runtime.mistakes.ignored_settings import warn_ignored
-from politics.runtime.validation import (
-    check_duration,
-    check_job,
-    check_misspellings,
-    reject_isolate_runs,
-    time_limit_of,
-)
+from politics.runtime.mistakes.misspellings import check_misspellings
+from politics.runtime.validation import check_duration, check_job, reject_isolate_runs, time_limit_of
 from politics.settings import choose_store, open_store
 from politics.sharding.balance import shard_lease_name
 from politics.sharding.life_cycle import ShardLifeCycle, ShardWork

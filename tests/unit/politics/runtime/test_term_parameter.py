@@ -13,8 +13,7 @@ import pytest
 
 from politics import BadPolicy, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker, exclusive
 from politics.leading import work_while_leading
-from politics.runtime.term_parameter import report_term_parameter
-from politics.runtime.validation import accepting_term
+from politics.runtime.term_parameter import accepting_term, report_term_parameter
 from politics.testing import FakeTerm
 
 TERM = FakeTerm()

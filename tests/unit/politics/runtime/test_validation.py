@@ -14,7 +14,7 @@ from discovery import TupleSpace
 from election.durations import Duration
 from politics import BadPolicy, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
 from politics.jobs import Jobs
-from politics.runtime.validation import METHODS
+from politics.runtime.mistakes.misspellings import METHODS
 from politics.sharding.shard_worker import ShardOptions
 from politics.testing import WorkerClock
 from politics.worker.cron.schedule import Zone
