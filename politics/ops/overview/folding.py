@@ -54,5 +54,5 @@ def folded_label(source: Row) -> str:
 
 
 def fixed_jobs_first(rows: Iterable[Row]) -> list[Row]:
-    """Move each `each` to the end, with its source's job before its entries. The order is otherwise kept."""
+    """Move every source's job to the end, followed by its entries. The order is otherwise kept."""
     return sorted(rows, key=lambda row: (row.each.name if row.each else "", row.is_entry))
