@@ -53,6 +53,7 @@ def takes(seconds):
 
 def hangs(key, term):
     term.lost.wait()
+    term.check()
 
 
 def fails(key, term):
@@ -120,6 +121,12 @@ SITUATIONS = {
     "one of few hangs": Situation([rows((1, 60), (2, SOON))], WARNING, job=only_for_first(hangs), minutes=13),
     "a long burst": Situation([rows((20, SOON))], WARNING, job=takes(120), minutes=13),
     "a burst of long runs": Situation([rows((12, SOON))] * 2, WARNING, job=takes(780), minutes=12, scrapes=13),
+    "long runs within their limit": Situation(
+        [HEALTHY, HEALTHY], WARNING, job=takes(9000), options={"time_limit": "4h"}, minutes=13
+    ),
+    "all hang beyond their limit": Situation(
+        [HEALTHY], WARNING, "NeverDone NothingDone", job=hangs, options={"time_limit": "11m"}, minutes=13
+    ),
     "most are dropped": Situation([HEALTHY], WARNING, "NothingDone", job=takes(40), options={"deadline": 30}),
     "half are dropped": Situation([rows((4, SOON))], WARNING, job=takes(40), options={"deadline": 30}),
     "one server is down": Situation([HEALTHY], CRITICAL, "StoreUnreachable", after_a_minute=stop_second_server),
