@@ -10,9 +10,9 @@ to the next leader.
 - `["3f9a01c2", 1767236400000]`: the same, with this `term.tick`. This is a backfill.
 - `41`: start the slot after slot 41 now. It needs no id, because it no longer applies once slot 42 has started.
 
-`cancel` names its run: the slot number, or the tick's `at`. The command stays in the record, so a later run with the
+`cancel` names its run: the slot number, or the tick's `at`. The order stays in the record, so a later run with the
 same number would be canceled too. Ticks follow the clock, so they do not repeat. Slot numbers can, in one case: a lock
-with the group's name erases the slot but keeps the commands, and the numbering restarts at 1. `number_after_cancel`
+with the group's name erases the slot but keeps the orders, and the numbering restarts at 1. `number_after_cancel`
 therefore moves a new slot past the canceled number.
 """
 
@@ -40,7 +40,7 @@ MAX_TRIGGER_LENGTH = 64
 MAX_BACKFILL_ID_LENGTH = 16
 """A backfill's id is shorter, which leaves room for its tick."""
 SMALLEST_TICK_MS = 10**12
-"""Tells the two meanings of a `cancel` command's number apart.
+"""Tells the two meanings of a `cancel` order's number apart.
 
 Slots count up from 1, and a tick is a time in Unix milliseconds. This is a time in 2001, so a smaller number is a slot.
 """

@@ -1,4 +1,4 @@
-"""The model of groups and services that the CLI and the dashboard display.
+"""The model of groups and services behind `politics status`, its `--check` and the dashboard.
 
 Start reading at `row.py`: a `Row` is a group's `LeaseStatus` and its processes, and `politics.health` judges it.
 `polling/` builds the rows, and `add_ons.py` loads the readers for shards, buckets and feeds. The other modules turn
