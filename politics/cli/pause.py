@@ -6,13 +6,7 @@ from typing import Annotated
 import typer
 
 from election.record import shorten_name
-from politics.cli.common import (
-    ServersOption,
-    StoreOption,
-    open_store,
-    print_wrapped,
-    store_options,
-)
+from politics.cli.common import ServersOption, StoreOption, open_store, print_wrapped, store_options
 from politics.ops.pause import set_paused
 
 GroupArgument = Annotated[

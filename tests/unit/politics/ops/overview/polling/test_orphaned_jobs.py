@@ -58,3 +58,9 @@ def test_a_job_that_every_process_lacks_names_forget(row, reason, status):
 def test_a_job_that_some_process_may_have_is_not_orphaned(rows, other):
     found = judge(rows, [process("shop/bill"), other])
     assert (found.orphaned, found.problems) == (False, ())
+
+
+def test_late_job_that_a_process_has_warns_of_a_restart_after_a_schedule_change():
+    result, text = check_problems([judge([job("shop/bill", due_in=-120)], [process("shop/bill")])])
+    assert result is Status.CRITICAL
+    assert "changed the schedule" in text
