@@ -4,10 +4,12 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from discovery.errors import RequestCanceled, RequestExpired, ServiceNotFound
+from discovery.registry import view as view_module
 from discovery.registry import watch as watch_module
 from discovery.registry.offer import Offer, Service
 from discovery.registry.url import ServiceQuery
@@ -41,6 +43,19 @@ def test_fencing_token_supersedes_only_the_offers_of_its_own_app(view: ServiceVi
         service = Service(app, "Prices", f"http://{name}.example.com", "")
         view.put(replace(offer(name), service=service, fence=fence))
     assert {found.name for found in view.available((None, "Prices"))} == {"shop", "bank", "plain"}
+
+
+def test_offers_are_filtered_once_for_any_number_of_changes(view: ServiceView, monkeypatch: pytest.MonkeyPatch) -> None:
+    routable = Mock(wraps=view_module._routable)
+    monkeypatch.setattr(view_module, "_routable", routable)
+    for number in range(100):
+        view.put(replace(offer("phone", on_loan=number < 10), name=str(number)))
+    assert [len(view.available(("app", "phone"))) for _ in range(2)] == [90, 90]
+    assert routable.call_count == 1
+    for number in range(99):
+        view.drop(str(number))
+    assert [found.name for found in view.available(("app", "phone"))] == ["99"]
+    assert routable.call_count == 2
 
 
 def test_only_the_latest_rejections_are_remembered(view: ServiceView) -> None:
