@@ -98,6 +98,51 @@ def test_backfill_runs_once_and_costs_no_tick(start, fake_clock, fake_store):
 
 
 @ON_SCHEDULE
+def test_failing_backfill_is_retried_until_the_next_tick_is_due(start, fake_clock, fake_store, caplog):
+    runs = []
+
+    def job(term):
+        runs.append(term.tick)
+        if term.tick == YESTERDAY:
+            raise ValueError("on purpose")
+
+    start(job, on_error="retry", catch_up="all")
+    fake_clock.advance(10)
+    send_trigger(fake_store.link(), GROUP, millis(YESTERDAY))
+    fake_clock.advance_to(MIDNIGHT + timedelta(minutes=3.5))
+    attempts = runs.count(YESTERDAY)
+    assert attempts > 2
+    assert runs == [MIDNIGHT, *[YESTERDAY] * attempts, *(MIDNIGHT + timedelta(minutes=n) for n in (1, 2, 3))]
+    last_attempt = next(run for run in run_history(GROUP, store=fake_store.link()) if run.tick == YESTERDAY)
+    assert (last_attempt.outcome, caplog.text.count("giving up")) == ("failed", 1)
+
+
+@pytest.mark.parametrize("kind", ["scheduler"])
+def test_backoff_of_a_failing_backfill_costs_no_tick(start, fake_clock, fake_store):
+    runs = []
+
+    def job(term):
+        if term.tick == YESTERDAY:
+            raise ValueError("on purpose")
+        runs.append(term.tick.minute)
+
+    start(job, "*/5 * * * *", on_error="retry", deadline=3)
+    for minutes in (0.5, 5.5, 10.5):
+        fake_clock.advance_to(MIDNIGHT + timedelta(minutes=minutes))
+        send_trigger(fake_store.link(), GROUP, millis(YESTERDAY))
+    fake_clock.advance_to(MIDNIGHT + timedelta(minutes=16))
+    assert runs == [0, 5, 10, 15]
+
+
+@ON_SCHEDULE
+def test_failing_tick_is_still_retried_when_the_next_is_due(start, fake_clock):
+    runs = []
+    start(failing(runs), on_error="retry")
+    fake_clock.advance(240)
+    assert {term.tick for term in runs} == {MIDNIGHT}
+
+
+@ON_SCHEDULE
 def test_start_runs_once_for_a_rolling_deployment(start, fake_clock):
     runs = []
     old = start(runs.append, ["@start", "0 3 * * *"])
