@@ -4,13 +4,14 @@ import asyncio
 import os
 from collections.abc import Callable
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 
 from discovery.beacon import EXPIRY_HEARTBEATS, HEARTBEAT_SECONDS, Change, Sighting
 from discovery.beacon.cache import TICKS_PER_PERIOD
 from discovery.beacon.engine import Engine, LocalAnnouncement
-from discovery.beacon.format import goodbye, pack, parse, peek_name, txt_header, with_period
+from discovery.beacon.format import goodbye, instance, pack, parse, peek_name, txt_header, with_period
 from discovery.beacon.timing import LARGE_NETWORK_ANNOUNCEMENTS, MAX_REPLY_DELAY_SECONDS, next_heartbeat_seconds
 
 NAME = "ring-0123456789abcdef"
@@ -408,6 +409,43 @@ def test_goodbye_does_not_remove_the_next_user_of_an_instance_name() -> None:
     assert set(network.services) == keys
     assert {peek_name(service.text) for service in network.services.values()} == {other, third}
     assert [name for _, name, sent in network.sent if sent == GOODBYE] == [NAME] * 3
+
+
+def instance_numbers(network: Network) -> dict[str, int]:
+    """Return the number at the end of each announcement's instance name. The first has none, and counts as 1."""
+    suffixes = {name: local.instance_name.rpartition(")")[2] for name, local in network.engine.local.items()}
+    return {name: int(suffix or 1) for name, suffix in suffixes.items()}
+
+
+def test_each_device_of_a_service_tries_one_instance_name() -> None:
+    network = Network()
+    with patch("discovery.beacon.engine.instance", wraps=instance) as tried:
+        for number in range(100):
+            network.add(f"ring-{number}")
+            network.engine.add(LocalAnnouncement(f"camera-{number}", "Camera", 7647, b""))
+    assert tried.call_count == 200
+    assert sorted(instance_numbers(network).values()) == sorted(2 * [*range(1, 101)])
+
+
+def test_new_devices_take_the_instance_numbers_of_withdrawn_ones_first() -> None:
+    network = Network()
+    for name in "abcd":
+        network.add(name)
+    for name in "ac":
+        network.engine.withdraw(name)
+    for name in "efg":
+        network.add(name)
+    assert instance_numbers(network) == {"e": 1, "b": 2, "f": 3, "d": 4, "g": 5}
+
+
+def test_new_device_skips_the_instance_number_of_a_renamed_one() -> None:
+    network = Network()
+    network.add("renamed")
+    with patch("random.randint", return_value=3):
+        network.engine.rename(network.engine.local["renamed"].key)
+    for name in "ab":
+        network.add(name)
+    assert instance_numbers(network) == {"a": 2, "renamed": 3, "b": 4}
 
 
 def test_announcements_are_identified_by_their_header_name() -> None:
