@@ -1,7 +1,9 @@
 """The rules of lending, and the journal that carries loans across a restart."""
 
+import re
 from math import inf
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -72,6 +74,19 @@ def test_journal_keeps_running_and_unreadable_records_of_its_device(tmp_path, mo
     assert Journal("Phone", loopback=False).read().keys() == {running, torn}
     assert not (tmp_path / expired).exists()
     assert Journal("Tablet", loopback=False).read() == {}
+
+
+def test_journal_compiles_no_pattern_for_each_device(tmp_path, monkeypatch):
+    monkeypatch.setattr("discovery.registry.lending.journal._directory", lambda: tmp_path)
+    with patch("re.compile", wraps=re.compile) as compiled:
+        for number in range(100):
+            assert Journal(f"Camera {number}", loopback=False).read() == {}
+    assert compiled.call_count < 10  # other threads may compile a few
+
+
+def test_journal_is_empty_before_its_directory_exists(tmp_path, monkeypatch):
+    monkeypatch.setattr("discovery.registry.lending.journal._directory", lambda: tmp_path / "loans")
+    assert Journal("Phone", loopback=False).read() == {}
 
 
 def test_unwritable_journal_logs_the_fix(tmp_path, monkeypatch, caplog):
