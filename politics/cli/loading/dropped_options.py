@@ -10,6 +10,7 @@ from election.origins import origin_of
 from politics import ShardWorker
 from politics.runtime.daemon import store_of
 from politics.settings import choose_store
+from politics.worker.options import DURATION_OPTIONS
 from politics.worker.token_worker import GroupWorker
 
 _Worker = GroupWorker[Any] | ShardWorker
@@ -74,7 +75,7 @@ def _as_option(worker: _Worker, name: str) -> object:
     match name, getattr(worker, name):
         case "time_limit", _:
             return worker._effective_time_limit
-        case "iteration_length" | "lease_ttl" | "grace", duration:
+        case _, duration if name in DURATION_OPTIONS:
             return total_seconds(duration, name)
         case "timezone", zone:
             return str(zone)

@@ -73,6 +73,12 @@ def test_value_that_the_worker_uses_anyway_is_not_named(flags_named, options, se
     assert not flags_named(options, before=settings)
 
 
+@pytest.mark.parametrize("name", [name for name, (metavar, _) in CLI_OPTIONS.items() if metavar == "SECONDS"])
+def test_every_duration_is_compared_in_seconds(flags_named, name):
+    assert not flags_named({name: 120.0}, before={name: "2m"})
+    assert flags_named({name: 120.0}, before={name: "3m"}) == [f"--{name.replace('_', '-')}"]
+
+
 def test_store_that_the_environment_names_too_is_not_named(flags_named, monkeypatch):
     monkeypatch.setenv("POLITICS_STORE", URL)
     assert not flags_named({"store": URL})
