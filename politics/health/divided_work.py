@@ -54,6 +54,11 @@ class ItemCounts:
     is_feed: bool = False
     dead_letters: int = 0
 
+    @property
+    def is_finished_feed(self) -> bool:
+        """Whether these are the counts of a feed that has no items left."""
+        return self.is_feed and self.done == self.total
+
 
 class ItemStatus(NamedTuple):
     """What a record says about buckets or items. `feed_error` is why a feed has ended early."""

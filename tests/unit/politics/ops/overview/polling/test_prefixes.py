@@ -8,7 +8,7 @@ from election import Lock, look
 from election.record import State
 from politics import Peer, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics.ops.control import retire
-from politics.ops.overview.health_check import Status, check_problems
+from politics.ops.overview.health_check import Status, check_problems, check_recent_runs
 from politics.ops.overview.polling.groups import GroupPoller
 from politics.sharing.feeds.state import FeedState
 
@@ -81,11 +81,11 @@ def test_stopped_group_counts_until_it_is_forgotten(check, register):
     assert check("reports") == (Status.OK, ["reports/weekly"], "")
 
 
-def write_feed_without_feeder(register, state):
-    with Lock(GROUP):
-        record = look(register, GROUP)
-    record = replace(record, state=State.OPEN, note=state.encode("localhost:1"))
-    register.swap(GROUP, record.encode(), register.read(GROUP).version)
+def write_feed_without_feeder(register, state, name=GROUP, lease_state=State.OPEN):
+    with Lock(name):
+        record = look(register, name)
+    record = replace(record, state=lease_state, note=state.encode("localhost:1"))
+    register.swap(name, record.encode(), register.read(name).version)
 
 
 def test_finished_feed_does_not_count(check, register):
@@ -97,6 +97,44 @@ def test_finished_feed_does_not_count(check, register):
 def test_feed_that_was_left_unfinished_is_critical(check, register):
     write_feed_without_feeder(register, FeedState())
     assert check("reports") == (Status.CRITICAL, [GROUP, "reports/weekly"], "")
+
+
+@pytest.mark.parametrize("lease_state", [State.OPEN, State.HELD], ids=["released", "feeder killed afterwards"])
+def test_last_finished_feed_stands_for_a_prefix_that_has_nothing_else(lease_state, check, register, fake_clock):
+    for name in ("imports/wednesday", "imports/thursday"):
+        write_feed_without_feeder(register, FeedState(complete=True), name, lease_state)
+        fake_clock.advance(1)
+    with Lock("imports/cleanup"):
+        pass
+    assert check("imports") == (Status.OK, ["imports/thursday"], "")
+    assert check("imports/thursday")[0] is Status.CRITICAL
+    assert check("improts")[0] is Status.CRITICAL
+
+
+def test_finished_feed_proves_no_recent_run(register):
+    write_feed_without_feeder(register, FeedState(complete=True), "imports/monday")
+    rows = GroupPoller(register, "", ["imports"], list, strict=True).poll()
+    status, text = check_recent_runs(rows, 3600)
+    assert status is Status.UNKNOWN
+    assert "finished" in text
+
+
+@pytest.mark.parametrize("state", [FeedState(), FeedState(complete="OSError")], ids=["abandoned", "failed"])
+def test_finished_feed_does_not_excuse_an_unfinished_one(state, check, register):
+    write_feed_without_feeder(register, state, "imports/monday")
+    write_feed_without_feeder(register, FeedState(complete=True), "imports/tuesday")
+    assert check("imports") == (Status.CRITICAL, ["imports/monday"], "")
+
+
+def test_finished_feed_does_not_stand_beside_a_worker_that_has_no_record_yet(check, register):
+    write_feed_without_feeder(register, FeedState(complete=True), "imports/monday")
+    assert check("imports", member("imports/daily", register))[1] == ["imports/daily"]
+
+
+def test_forgotten_feed_does_not_stand_for_its_prefix(check, register):
+    write_feed_without_feeder(register, FeedState(complete=True), "imports/monday")
+    retire(register, "imports/monday", look(register, "imports/monday").fence)
+    assert check("imports") == (Status.CRITICAL, ["imports"], "")
 
 
 def test_locks_similar_names_and_other_deployments_do_not_count(check, register):
