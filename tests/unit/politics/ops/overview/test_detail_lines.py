@@ -7,8 +7,9 @@ import pytest
 from politics.cli.output.status_view import render_status
 from politics.health.status import LeaseState, Trigger
 from politics.ops.overview.row import ItemCounts
-from politics.ops.overview.summaries import detail_lines
+from politics.ops.overview.summaries import detail_lines, process_lines
 from politics.ops.overview.wording import LastRun, last_run, state_label
+from politics.peers.peer import Peer, parse
 from politics.worker.history.runs import CRASH_ERROR
 from tests.support.overview import HANDED_OVER, LOCK, NOON, idle_job, row, run
 
@@ -44,6 +45,26 @@ def test_only_the_wide_view_shows_the_last_and_the_next_tick():
     assert "tick" not in details(polled)
     assert "last tick: 2027-01-15T08:00:00Z" in details(polled, wide=True)
     assert "next tick: 2027-01-15T10:30:00Z" in details(polled, wide=True)
+
+
+def heard_from(address, host, pid=1):
+    return parse(Peer("mailer", f"{host}-{pid}", host, pid, "memcached:a").properties(), address)
+
+
+def test_wide_view_shows_the_addresses_of_hosts_that_share_a_name():
+    peers = (
+        heard_from("192.0.2.1", "ubuntu"),
+        heard_from("192.0.2.2", "ubuntu"),
+        heard_from("", "ubuntu", pid=2),  # found only through the store
+        heard_from("192.0.2.3", "web"),
+        heard_from("192.0.2.3", "web", pid=2),
+    )
+    expected = ["ubuntu:1 (192.0.2.1)", "ubuntu:1 (192.0.2.2)", "ubuntu:2", "web:1", "web:2"]
+    group = row(members=peers)(NOON)
+    job = row(processes=peers)(NOON)
+    assert [line.partition(" standby")[0] for line in detail_lines(group, wide=True)] == expected
+    assert [line.partition(" idle")[0] for line in process_lines([job], wide=True)] == expected
+    assert "192.0.2" not in "".join([*detail_lines(group, wide=False), *process_lines([job], wide=False)])
 
 
 def test_crash_is_shown_until_a_run_after_its_rerun():
