@@ -17,6 +17,7 @@ A *run*, which is one call of a job:
 - `user_code.py` wraps the call, with `django.py` for database connections.
 - `awaitable_results.py` and `event_loop.py` run an async job.
 - `outcome.py` classifies how the job ended, and `error_text.py` describes its error.
+- `metadata.py` writes the result to the lease record.
 
 Around them:
 

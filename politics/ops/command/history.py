@@ -32,14 +32,17 @@ class CommandRecorder:
             writer.add(name, predecessor)
             writer.flush(name)
 
-    def exited(self, status: int) -> None:
-        """Record a command that exited with this status, or could not be started."""
+    def exited(self, status: int, ended_at: float | None = None) -> None:
+        """Record a command that exited with this status, or could not be started.
+
+        `ended_at` is when it exited, on the `SystemClock` (default: now).
+        """
         if status == 0:
-            self._record(DONE, None)
+            self._record(DONE, None, ended_at)
             return
         signum = status - 128  # a shell reports signal n as 128 + n
         outcome = INTERRUPTED if signum in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM) else FAILED
-        self._record(outcome, f"exit status {status}")
+        self._record(outcome, f"exit status {status}", ended_at)
 
     def stopped(self, time_limit: float | None) -> None:
         """Record a command that `politics lock` has stopped. Does nothing after `exited`."""
@@ -48,10 +51,12 @@ class CommandRecorder:
         else:
             self._record(INTERRUPTED, self._term.reason or "the lease was not renewed in time")
 
-    def _record(self, outcome: str, error: str | None) -> None:
+    def _record(self, outcome: str, error: str | None, ended_at: float | None = None) -> None:
         """Write the run, unless an earlier call has."""
         if not self._recorded:
-            seconds = SystemClock().now() - self._started_at
+            if ended_at is None:
+                ended_at = SystemClock().now()
+            seconds = ended_at - self._started_at
             self._recorded = True
             run = local_run(self._started_ms, seconds, outcome, error=error, fence=self._term.fence)
             self._writer.add(self._name, run)

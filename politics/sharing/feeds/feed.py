@@ -30,6 +30,7 @@ from election.validation import check_number
 from politics.leading.leader_loop import LeaderLoop, Options
 from politics.runtime.life_cycle import stop_life_cycles
 from politics.runtime.loggers import guarded_logger
+from politics.runtime.metadata import write_metadata
 from politics.settings import find_store
 from politics.sharing.connections import Network
 from politics.sharing.coordinator import Endpoint
@@ -41,7 +42,6 @@ from politics.sharing.feeds.progress_line import is_progress_visible, show_progr
 from politics.sharing.feeds.sources import Source
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.item_term import session_timeout_seconds
-from politics.worker.iteration import write_metadata
 
 log = guarded_logger("politics")
 

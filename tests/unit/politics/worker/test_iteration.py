@@ -17,11 +17,12 @@ from election.durations import YEAR_SECONDS
 from election.testing import Fault
 from politics import Group, Retry
 from politics.health.verdict import Severity
+from politics.runtime.metadata import write_metadata
 from politics.runtime.outcome import Ending, Outcome
 from politics.worker.agenda import Assignment
 from politics.worker.attempts import MAX_CRASHES
 from politics.worker.failures import Cause, read_failures
-from politics.worker.iteration import IterationRunner, retry_delay, write_metadata
+from politics.worker.iteration import IterationRunner, retry_delay
 from tests.support.minutely_job import ALL_KINDS, ON_SCHEDULE, failing
 from tests.support.minutely_job import start as start
 from tests.support.observed_worker import GROUP, ObservedWorker, fail, wait_until_stopped
