@@ -24,6 +24,7 @@ from election import Lock, StoreUnavailable, look, open_register
 from election.stores.default_store import default_store
 from election.stores.memcached.register import MemcachedRegister
 from election.stores.sqlite.register import SQLiteRegister
+from politics import run_history
 from politics.cli import lock
 from politics.cli.child import leased_command
 from politics.cli.lock import InterruptibleWait
@@ -31,6 +32,7 @@ from tests.support import warm
 from tests.support.commands import Result, politics
 from tests.support.processes import ROOT, alive, python, suspend
 from tests.support.servers.memcached import Memcached
+from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, SOON, until
 
 POLITICS = Path(sys.executable).with_name("politics")
@@ -583,6 +585,62 @@ def test_wait_0_waits_for_a_restarting_store(locks: Locks, monkeypatch: pytest.M
         assert (locks.run("true", options=("--wait", "0")).status, store.runs) == (0, True)
     finally:
         store.stop()
+
+
+@pytest.fixture
+def link(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> Iterator[Proxy]:
+    """Have `locks` use memcached through a proxy, with the lock `x` released, so that it needs no start-up wait."""
+    store = Memcached()
+    store.start()
+    try:
+        with Proxy(store.port) as proxy:
+            locks.url = f"memcached://127.0.0.1:{proxy.port}"
+            with monkeypatch.context() as patch:
+                patch.setattr(MemcachedRegister, "remembers", lambda *_: True)
+                assert locks.run("true").status == 0
+            yield proxy
+    finally:
+        store.stop()
+
+
+def succeed_in_outage(locks: Locks, link: Proxy, *options: str) -> subprocess.Popen[str]:
+    """Start a run whose command succeeds while the store is unreachable, and wait until it has noticed that."""
+    run = locks.start("sh", "-c", HELLO, options=options)
+    assert run.stdin is not None
+    assert run.stderr is not None
+    link.refuse()
+    print(file=run.stdin, flush=True)
+    assert any("cannot record" in line for line in run.stderr)
+    return run
+
+
+@pytest.mark.parametrize(("option", "key"), [(("--once-per", "1d"), "ran_ms"), (("--hold", "0.1"), "held_ms")])
+def test_success_is_recorded_after_an_outage(locks: Locks, link: Proxy, option: tuple[str, str], key: str) -> None:
+    run = succeed_in_outage(locks, link, *option, "--ttl", "600")
+    run.send_signal(signal.SIGUSR1)  # it is meant for the command, and does not end the wait
+    link.accept()
+    assert run.wait(DEADLINE) == 0
+    with contextlib.closing(open_register(locks.url)) as register:
+        record = look(register, "x")
+    assert record is not None
+    assert key in record.note
+    assert [entry.outcome for entry in run_history("x", store=locks.url)] == ["done", "done"]
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_signal_ends_the_wait_to_record_a_success(locks: Locks, link: Proxy, number: int) -> None:
+    run = succeed_in_outage(locks, link, "--once-per", "1d", "--ttl", "600")
+    run.send_signal(number)
+    assert run.wait(DEADLINE) == 0
+    assert run.stderr is not None
+    assert "may run again" in run.stderr.read()
+
+
+def test_wait_to_record_a_success_ends_with_the_lease(locks: Locks, link: Proxy) -> None:
+    run = succeed_in_outage(locks, link, "--once-per", "1d", *KILLABLE)
+    assert run.wait(DEADLINE) == 0
+    assert run.stderr is not None
+    assert "may run again" in run.stderr.read()
 
 
 def test_acquisition_whose_response_was_lost_is_used(locks: Locks, monkeypatch: pytest.MonkeyPatch) -> None:
