@@ -5,6 +5,7 @@ Threads that want the same lock take turns to poll it (`gate.py`).
 
 A dead holder is replaced only after a wait of one TTL, which may outlast an acquisition. The next acquisition then
 continues it (`memory.py`). With `strict_timeout`, a thread also finishes it, and frees the lease (`recovery.py`).
+A job's rerun starts that wait early if the holder is the process that it replaces (`reruns.py`).
 """
 
 from election.locks.lock import Lock, ReadWriteLock, Semaphore, exclusive
