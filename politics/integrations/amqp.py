@@ -43,7 +43,7 @@ from politics.integrations.amqp_connection import (
     mask_url_parts,
     shown_url,
 )
-from politics.integrations.amqp_retry import MessageRetrier, queue_of
+from politics.integrations.amqp_retry import MAX_BACKOFF_SECONDS, MessageRetrier, queue_of
 from politics.integrations.amqp_subscriptions import Subscriptions
 from politics.integrations.amqp_url import OPTIONS_HINT, PASSWORD_HINT, split_urls, tls_arguments, without_tls_options
 from politics.integrations.health import IntegrationHealth
@@ -402,7 +402,7 @@ class ElectedConsumer(Daemon):
         attempts = retrying(
             self._politics_clock,
             first=1.0,
-            longest=60.0,
+            longest=MAX_BACKOFF_SECONDS,
             retry=retry_if_exception_type(
                 (*self._politics_broker.connection_errors, *self._politics_broker.channel_errors)
             ),

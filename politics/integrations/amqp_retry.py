@@ -23,6 +23,8 @@ from politics.runtime.validation import describe_unrun_result
 
 log = guarded_logger("politics")
 
+MAX_BACKOFF_SECONDS = 60.0
+"""A backoff also ends with the time that is left on the lease, so only a long `lease_ttl` reaches this limit."""
 DELIVERY_COUNT_HEADERS = ("x-delivery-count", "x-acquired-count")
 """The headers in which a quorum queue counts deliveries."""
 
@@ -119,7 +121,7 @@ class MessageRetrier:
         attempts = retrying(
             self._clock,
             first=1.0,
-            longest=60.0,
+            longest=MAX_BACKOFF_SECONDS,
             retry=retry_if_exception(lambda exc: isinstance(exc, Exception) and not isinstance(exc, LeadershipLost)),
             wake=self._wake,
             remaining=term.remaining,
