@@ -13,6 +13,7 @@ import typer
 
 from discovery import Registry
 from discovery.registry import ProviderWatch
+from discovery.registry.unconfirmed import POSSIBLE_CAUSES, claimed_offers
 from discovery.registry.url import printable_url
 from discovery.remote import Proxy, RemoteStream, Unknown, address_of
 from discovery.remote.address import SCHEME
@@ -29,6 +30,7 @@ from politics.ops.overview.services import describe_service
 
 BROWSE_SECONDS = 1.0
 """Long enough for every service on the network to respond."""
+MAX_UNCONFIRMED_SHOWN = 3
 
 TimeoutOption = Annotated[
     float, typer.Option("--timeout", metavar=DURATION, help="How long to search for the service.", parser=duration())
@@ -72,9 +74,11 @@ def services(
         registry.providers()  # a listing makes the registry repeat its query, in case a reply is lost
         threading.Event().wait(BROWSE_SECONDS)
         rows = [describe_service(provider) for provider in registry.providers(loans=True)]
-    if as_json:
+        unconfirmed = {str(offer.service_url) for offer in claimed_offers(registry._transport.unconfirmed())}
+    if as_json:  # without any advice, because `ssh -t` and `docker run -t` merge stderr into the JSON
         out.print(json.dumps(rows))
-    elif rows:
+        return
+    if rows:
         print_services(rows)
     else:
         out.print("no services")
@@ -85,6 +89,19 @@ def services(
                 "Only mDNS was searched. Add --store for services that use Registry(store=...), "
                 "or check multicast with `politics doctor`"
             )
+    if unconfirmed:
+        print_error(explain_unconfirmed(sorted(unconfirmed)))
+
+
+def explain_unconfirmed(urls: list[str]) -> str:
+    """Return why a listing lacks a provider of each of these services, and what to do."""
+    shown = ", ".join(urls[:MAX_UNCONFIRMED_SHOWN])
+    if len(urls) > MAX_UNCONFIRMED_SHOWN:
+        shown += f" and {len(urls) - MAX_UNCONFIRMED_SHOWN} more"
+    return (
+        f"A provider is not shown for {shown}. Its last heartbeat looks old: {POSSIBLE_CAUSES}. Compare the clocks, "
+        "or wait for its next heartbeat with --watch"
+    )
 
 
 @with_option_groups
