@@ -100,6 +100,8 @@ class SharedLifeCycle(TokenLifeCycle):
             agenda,
             worker.buckets,
             lambda: self._network.address,
+            clock=clock,
+            session_timeout=session_timeout_seconds(policy),
             # A previous leader may lead for one lease after its last write, and its consumers for one more session.
             remembers=lambda: remembers(policy.distrusted(policy.ttl) + session_timeout_seconds(policy)),
             on_leader=self._follow_leader,
@@ -155,7 +157,7 @@ class SharedLifeCycle(TokenLifeCycle):
 
         # 1. Wait until no worker can hold a bucket of an unfinished earlier round.
         if note.must_wait:
-            message = "%s: earlier buckets were left unfinished; waiting %.0f s for their workers to stop"
+            message = "%s: earlier buckets may be unfinished; waiting %.0f s for their workers to stop"
             log.info(message, self.group, timeout)
             term.lost.wait(timeout)
             term.check()

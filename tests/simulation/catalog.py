@@ -25,9 +25,11 @@ from tests.simulation import (
     flushes,
     isolated_runs,
     isolation,
+    lost_rounds,
     power_failures,
     priorities,
     proxy,
+    rare_slots,
     reboots,
     recoveries,
     refreshes,
@@ -66,6 +68,7 @@ CAUGHT += priorities.CAUGHT + clean_start.CAUGHT + replicas.CAUGHT + crash_marks
 CAUGHT += abandoned.CAUGHT + isolation.CAUGHT + witness.CAUGHT + flushes.CAUGHT + isolated_runs.CAUGHT
 CAUGHT += replacements.CAUGHT + first_ticks.CAUGHT + failing_jobs.CAUGHT + refreshes.CAUGHT + reboots.CAUGHT
 CAUGHT += broken_strict_locks.CAUGHT + broken_entries.CAUGHT + deployments.CAUGHT + power_failures.CAUGHT
+CAUGHT += rare_slots.CAUGHT + lost_rounds.CAUGHT
 NEVER_CAUGHT = breakages.NEVER_CAUGHT + backups.NEVER_CAUGHT + broken_sharing.NEVER_CAUGHT + broken_crowds.NEVER_CAUGHT
 
 CORRUPT_TICK_FAULTS = (*TICK_FAULTS, *["corrupt"] * 4)
@@ -110,6 +113,8 @@ SIMULATIONS: list[tuple[str, Sequence[str], type[World]]] = [
     *entries.SIMULATIONS,
     *deployments.SIMULATIONS,
     *power_failures.SIMULATIONS,
+    *rare_slots.SIMULATIONS,
+    *lost_rounds.SIMULATIONS,
 ]
 
 BREAKAGE_FAULTS = sorted(

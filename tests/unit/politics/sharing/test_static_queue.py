@@ -76,7 +76,13 @@ class Scene:
         self.notices: list[CoordinatorInfo] = []
         slots = SlotAgenda(60.0, policy, self.clock, rerun=True, sticky=True)
         self.agenda = ItemAgenda(
-            slots, SIZE, lambda: ADDRESS, remembers=lambda: remembers, on_leader=self.notices.append
+            slots,
+            SIZE,
+            lambda: ADDRESS,
+            clock=self.clock,
+            session_timeout=2.0,
+            remembers=lambda: remembers,
+            on_leader=self.notices.append,
         )
 
     def start(self, record: Record | None) -> Progress | None:
