@@ -28,3 +28,17 @@ def test_release_0_9_0_loads_todays_pickles(tmp_path):
         env = os.environ | {"PYTHONPATH": str(packages)}
         command = [sys.executable, cache.__file__, action, "cache.pickle"]
         subprocess.run(command, cwd=tmp_path, env=env, check=True, timeout=DEADLINE)
+
+
+def test_class_of_a_rejected_command_is_found_without_an_import():
+    """Celery rebuilds a task's exception from `sys.modules`, and otherwise invents a class."""
+    program = """if True:
+        import sys
+        from politics import ElectionError, Group
+        try:
+            Group("no such job", store="memory://").trigger()
+        except ElectionError as error:
+            kind = type(error)
+        assert getattr(sys.modules[kind.__module__], kind.__qualname__) is kind
+    """
+    subprocess.run([sys.executable, "-W", "error", "-c", program], cwd=ROOT, check=True, timeout=DEADLINE)
