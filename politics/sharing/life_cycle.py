@@ -20,6 +20,7 @@ from election.plurals import counted
 from election.retries import LogThrottle
 from politics.runtime.error_text import shorten
 from politics.runtime.life_cycle import EXIT_TIMED_OUT
+from politics.runtime.metadata import write_metadata
 from politics.runtime.outcome import Ending, Outcome
 from politics.runtime.time_limits import Limits, Stoppable, StopReason
 from politics.sharing.agenda import ItemAgenda
@@ -35,7 +36,7 @@ from politics.worker.cron.schedule import Zone, find_zone, zone_name
 from politics.worker.executor import Work, WorkExecutor, is_done
 from politics.worker.failures import MAX_ERROR_BYTES
 from politics.worker.instants import format_instant, to_datetime
-from politics.worker.iteration import RunResult, write_metadata
+from politics.worker.iteration import RunResult
 from politics.worker.swallowed_stops import warn_if_stop_was_swallowed
 from politics.worker.term import Term
 from politics.worker.yielding import Health, failure_backoff, should_yield
