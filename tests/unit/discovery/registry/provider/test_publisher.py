@@ -3,6 +3,7 @@
 import threading
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import MagicMock, patch
 
 import pytest
 
@@ -115,3 +116,22 @@ def test_second_provider_of_an_unshared_name_is_logged(own_log: pytest.LogCaptur
     (warning,) = own_log.messages
     assert "distributed://app/Stock" in warning
     assert "http://y.example.com" in warning
+
+
+def test_copy_of_an_own_announcement_is_matched_without_a_scan() -> None:
+    view = ServiceView()
+    transport = SimpleNamespace(announcement_count=0, settle=list, publish=lambda *_: None, withdraw=lambda _: None)
+    with Server("127.0.0.1") as server:
+        publisher = Publisher(view, server, cast(OfferTransport, transport), b"", threading.Event(), listen=0.0)
+        withdrawn, evicted = (publisher.add(draft(name, shared=True)) for name in ("Printer", "Stock"))
+        copies = list(publisher.offers.values())
+        publisher.withdraw(withdrawn)
+        view.drop(evicted.name)
+        offers = MagicMock(wraps=publisher.offers)
+        offers.__getitem__.side_effect = publisher.offers.__getitem__
+        with patch.object(publisher, "offers", offers):
+            for copy in copies:
+                publisher.receive(copy)
+    assert offers.values.call_count == 0
+    assert not view.providers(withdrawn.service_url)
+    assert [offer.name for offer in view.providers(evicted.service_url)] == [evicted.name]
