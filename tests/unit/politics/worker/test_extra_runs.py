@@ -117,7 +117,7 @@ def test_failing_backfill_is_retried_until_the_next_tick_is_due(start, fake_cloc
     assert (last_attempt.outcome, caplog.text.count("giving up")) == ("failed", 1)
 
 
-@pytest.mark.parametrize("kind", ["scheduler"])
+@ON_SCHEDULE
 def test_backoff_of_a_failing_backfill_costs_no_tick(start, fake_clock, fake_store):
     runs = []
 
