@@ -29,9 +29,9 @@ import election.renewer
 import election.runtime.overrides
 import election.term
 import politics.runtime.life_cycle
+import politics.runtime.metadata
 import politics.runtime.time_limits
 import politics.runtime.user_code
-import politics.worker.iteration
 from election import Candidate, LeaseTerm
 from election.errors import BadRecord
 from election.lease import LeasePolicy
@@ -193,7 +193,7 @@ class World:
         logging.disable(logging.CRITICAL)
         with contextlib.ExitStack() as stack:
             product = (election.term, election.poller, election.renewer)
-            working = politics.runtime.life_cycle, politics.worker.iteration, politics.runtime.time_limits
+            working = politics.runtime.life_cycle, politics.runtime.metadata, politics.runtime.time_limits
             for module in (*product, election.candidate, election.clock, election.runtime.overrides, *working):
                 stack.enter_context(patch.object(module, "threading", Threading()))
             for module in (election.candidate, election.cell):
