@@ -35,6 +35,7 @@ COMMITS = {
     "1.5.0": "8b9c8693",
     "1.6.0": "396b28ed",
     "1.7.0": "232d8975",
+    "1.8.0": "76fea284",
 }
 """The commit of each release, oldest first. Everywhere else, tests name a release by its version."""
 RELEASED = tuple(COMMITS)
