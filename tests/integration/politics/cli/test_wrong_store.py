@@ -69,7 +69,7 @@ def await_warning(*arguments: str) -> tuple[int, str]:
     return until(warned)
 
 
-@pytest.mark.parametrize("command", ["pause", "resume", "trigger", "cancel", "resign", "history"])
+@pytest.mark.parametrize("command", ["pause", "resume", "trigger", "cancel", "resign", "forget", "history"])
 def test_terminal_is_told_the_store_of_the_workers(command: str, name: str, other_store: str) -> None:
     jobs = Scheduler(name, store=other_store)
     jobs.every("1d", name="bill")(lambda: None)
