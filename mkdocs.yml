@@ -84,6 +84,7 @@ nav:
   - Reference:
       - Command-line reference: docs/cli.md
       - TokenWorker and Scheduler reference: docs/worker-reference.md
+      - Schedule reference: docs/schedule-reference.md
       - Lock and lease reference: docs/lease-reference.md
       - Service discovery reference: docs/discovery-reference.md
       - Store reference: docs/store-reference.md
