@@ -1,5 +1,6 @@
 """The documentation matches the commands, code and files that it describes."""
 
+import pkgutil
 import re
 import sys
 from pathlib import Path
@@ -184,13 +185,27 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+def has_anchor(page: Path, anchor: str) -> bool:
+    """Return whether a page has this heading. The built API pages also have one for each name that they document."""
+    if anchor in anchors(page):
+        return True
+    documented = re.findall(r"^::: (\S+)$", page.read_text(), re.MULTILINE)
+    if not any(anchor == name or anchor.startswith(f"{name}.") for name in documented):
+        return False
+    try:
+        pkgutil.resolve_name(anchor)
+    except AttributeError:
+        return False
+    return True
+
+
 @pytest.mark.parametrize("page", [*PAGES, ATTACKS], ids=name_of)
 def test_relative_links_and_anchors_exist(page: Path) -> None:
     dead = []
     for link in re.findall(r"\]\(([^)\s]+)\)", page.read_text()):
         path, _, anchor = link.partition("#")
         target = (page.parent / path).resolve() if path else page
-        if "://" not in link and (not target.exists() or (anchor and anchor not in anchors(target))):
+        if "://" not in link and (not target.exists() or (anchor and not has_anchor(target, anchor))):
             dead.append(link)
     assert dead == []
 
