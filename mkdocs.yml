@@ -51,7 +51,6 @@ nav:
           - Performance: docs/performance.md
       - Security:
           - Security and authentication: docs/security.md
-          - Protect services with a shared key: docs/shared-key.md
           - Tokens and rotated passwords: docs/credential-providers.md
       - Stores:
           - Choose a store: docs/stores.md
@@ -183,6 +182,7 @@ plugins:
         preferred-leader.md: token-worker.md#prefer-one-host
         registry-reference.md: discovery-reference.md
         schedules-reference.md: schedules.md
+        shared-key.md: security.md#the-shared-key
         troubleshooting.md: on-call.md
   - autorefs: {resolve_closest: true}
   - mkdocstrings:
