@@ -37,7 +37,7 @@ def test_docs_page_matches_and_links_the_recipe_files() -> None:
     texts = [re.sub(r'\A""".*?"""\n+', "", path.read_text(), flags=re.DOTALL) for path in files]
     quoted = re.sub(r"^## APScheduler\n.*?(?=^## )", "", page, flags=re.M | re.S)  # its snippet has no file
     assert [code for code in re.findall(r"^```python\n(.*?)^```$", quoted, re.M | re.S) if code not in texts] == []
-    linking = page + (ROOT / "docs/monitoring.md").read_text()  # it has the log collector
+    linking = page + (ROOT / "docs/monitoring-reference.md").read_text()  # it has the log collector
     assert [path for path in files if f"](../examples/recipes/{path.name})" not in linking] == []
 
 
