@@ -131,7 +131,7 @@ class TestFailures:
         recipe("isolation", "Start other programs from a job").print_labels()
         assert (tmp_path / "labels").read_text() == "order 1\norder 2\n"
 
-        page = recipe("isolation", "Keep a helper between runs")
+        page = recipe("worker-reference", "Keep a helper between runs")
         exit_handlers: list[Callable[[], None]] = []
         page.atexit = SimpleNamespace(register=exit_handlers.append)
         with page.shared_printer() as printer:
