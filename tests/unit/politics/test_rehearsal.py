@@ -353,7 +353,8 @@ def test_existing_threads_keep_the_real_clock() -> None:
 
 
 def test_documented_examples_pass_in_a_fresh_pytest(tmp_path: Path) -> None:
-    for number, block in enumerate(blocks(ROOT / "docs/testing.md")):
+    examples = [*blocks(ROOT / "docs/testing.md"), *blocks(ROOT / "docs/reference/politics.testing.md")]
+    for number, block in enumerate(examples):
         (tmp_path / f"test_{number}.py").write_text(block)
     shutil.copytree(ROOT / "examples/shop/shop", tmp_path / "shop")
     # A separate base directory, because concurrent pytest runs race to clean up the shared one.
