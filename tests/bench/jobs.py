@@ -12,7 +12,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 
 from sqlalchemy import text
 
@@ -22,6 +23,8 @@ from tests.support.servers.postgresql import PostgreSQLServer
 JOBS = sized(150, 2)
 """Jobs per process."""
 ROUNDS, PROCESS_COUNTS, LATENCY_SAMPLES, BACKLOG = sized((3, (1, 4), 41, 1_000_000), (1, (1,), 3, 200))
+FINISHED_JOBS, FIND_TURNS, FINDS_PER_TURN = sized((10_000, 15, 20), (20, 1, 2))
+"""`find` is measured among that many finished jobs, and among ten times as many."""
 Row = tuple[str, str, str, str]
 
 
@@ -176,6 +179,46 @@ def backlog_rows(kind: str, url: str) -> Iterator[Row]:
     yield f"jobs on {kind}: claim, backlog of 1,000,000 / of 100", f"{many * 1e3:.2f} ms", f"{many / few:.2f}", "< 1.5"
 
 
+def cpu_seconds(server_pids: Sequence[int]) -> float:
+    """Return the CPU time of this process and of the server's processes."""
+    server_ns = sum(int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) for pid in server_pids)
+    return time.process_time() + server_ns / 1e9
+
+
+def find_row(kind: str, urls: Sequence[str], server_pids: Callable[[], Sequence[int]]) -> Row:
+    """Compare the CPU time of `find` in two new databases, which take turns. The second gets ten times the jobs."""
+    from politics.jobs import Queue
+
+    fill = """
+        INSERT INTO politics_jobs (queue, state, "key", data, retries, put_at)
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {})
+        SELECT 'default', 3, 'video ' || i, '1', 10, 0 FROM n
+    """
+
+    def seconds_per_find(queue: Queue) -> float:
+        pids = server_pids()
+        before = cpu_seconds(pids)
+        for _ in range(FINDS_PER_TURN):
+            assert queue.find("video 7") == 7
+        return (cpu_seconds(pids) - before) / FINDS_PER_TURN
+
+    with Queue(urls[0]) as small, Queue(urls[1]) as large:
+        small._database.run(text(fill.format(FINISHED_JOBS)))
+        large._database.run(text(fill.format(10 * FINISHED_JOBS)))
+        turns = [(seconds_per_find(small), seconds_per_find(large)) for _ in range(FIND_TURNS)]
+    few, many = map(statistics.median, zip(*turns, strict=True))
+    what = f"jobs on {kind}: CPU of find, among {10 * FINISHED_JOBS:,} finished jobs / {FINISHED_JOBS:,}"
+    return what, f"{many * 1e3:.2f} / {few * 1e3:.2f} ms", f"{many / few:.2f}", "<= 1.5"
+
+
+def find_rows(directory: str, server: PostgreSQLServer) -> Iterator[Row]:
+    names = ("few", "many")
+    yield find_row("SQLite", [f"sqlite:///{directory}/{name}.db" for name in names], server_pids=list)
+    for name in names:
+        server.sql(f"CREATE DATABASE {name}")
+    yield find_row("PostgreSQL", [server.url_of(name) for name in names], server.processes)
+
+
 def rows() -> Iterator[Row]:
     with tempfile.TemporaryDirectory(prefix="politics-bench-") as directory, PostgreSQLServer() as server:
         stores = (
@@ -186,6 +229,7 @@ def rows() -> Iterator[Row]:
             yield from throughput(kind, url, peer)
             yield from latency(kind, url)
             yield from backlog_rows(kind, url)
+        yield from find_rows(directory, server)
 
 
 if __name__ == "__main__":

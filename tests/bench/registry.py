@@ -16,6 +16,8 @@ from tests.bench.rings import ECHO, HOST, _alternately, _child, _pyro, _raw_trip
 ROUNDS = sized(15, 1)
 MANY, LISTINGS = sized((500, 5), (3, 1))
 """The number of services in one process, and of times they are listed."""
+DEVICES, DEVICE_ROUNDS = sized((100, 5), (1, 1))
+"""One service is measured with that many devices, and with ten times as many."""
 PROVIDER = f"""
 import threading
 from discovery import Registry
@@ -33,6 +35,18 @@ for number in range({MANY}):
     registry.register(f"Service{{number}}", dict)
 print(time.perf_counter() - begun, flush=True)
 threading.Event().wait()
+"""
+MANY_DEVICES = f"""
+import sys, time
+from discovery import Registry
+registry = Registry("devices", interfaces=["{HOST}"], heartbeat=60)  # so that a longer run sends no more heartbeats
+begun = time.process_time()
+for number in range(int(sys.argv[1])):
+    registry.register("Camera", url=f"http://camera.example.com:{{8000 + number}}", device=f"camera-{{number}}")
+time.sleep(1)  # zeroconf sends each announcement twice more
+registered = time.process_time()
+registry.close()
+print(registered - begun, time.process_time() - registered)
 """
 
 
@@ -67,6 +81,23 @@ def rows() -> Iterator[tuple[str, str, str, str]]:
     taken, listed = _many()
     yield f"{MANY} services registered", f"{taken:.2f} s", "", ""
     yield f"fewest listed by `politics services` / {MANY}", str(listed), f"{listed / MANY:.3f}", ">= 1"
+    yield from device_rows()
+
+
+def device_rows() -> Iterator[tuple[str, str, str, str]]:
+    """Compare the CPU time for a few devices of one service and for many, in processes that take turns."""
+    rounds = [(_device_costs(DEVICES), _device_costs(10 * DEVICES)) for _ in range(DEVICE_ROUNDS)]
+    for step in ("registering", "closing"):
+        few = statistics.median(costs[step] for costs, _ in rounds)
+        many = statistics.median(costs[step] for _, costs in rounds)
+        what = f"CPU of {step} {10 * DEVICES:,} devices over mDNS / {DEVICES}"
+        yield what, f"{many:.2f} / {few:.2f} s", f"{many / few:.1f}", "<= 11"
+
+
+def _device_costs(count: int) -> dict[str, float]:
+    """Return the CPU seconds that a new process needs to register `count` devices, and to close its registry."""
+    registering, closing = subprocess.check_output([sys.executable, "-c", MANY_DEVICES, str(count)]).split()
+    return {"registering": float(registering), "closing": float(closing)}
 
 
 def _cold(url: str) -> float:
