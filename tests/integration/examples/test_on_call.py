@@ -1,4 +1,4 @@
-"""Each row of docs/on-call.md: cause the page with real processes, do what it says, and see it end.
+"""Each alert and critical reason in the manual: cause the page with real processes, do what it says, and see it end.
 
 promtool replays the workers' metrics for hours. The workers and the check count a run as late after seconds.
 """
@@ -368,5 +368,7 @@ def test_every_alert_and_reason_has_an_incident_and_a_row_in_the_manual() -> Non
     alerts = set(re.findall(r"alert: (\w+)", RULES.read_text()))
     critical = {reason for reason in Reason if reason.level is Severity.CRITICAL}
     assert set(" ".join(PAGES.values()).split()) == alerts | critical
-    rows = re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/on-call.md").read_text(), re.MULTILINE)
-    assert set(rows) == alerts | set(Reason)
+    row = re.compile(r"^\| `(\w+)` \|", re.MULTILINE)
+    assert set(row.findall((ROOT / "docs/on-call.md").read_text())) == alerts
+    reasons = (ROOT / "docs/monitoring-reference.md").read_text().partition("## Reasons")[2].partition("\n## ")[0]
+    assert set(row.findall(reasons)) == set(Reason)
