@@ -67,11 +67,8 @@ nav:
       - Monitor and troubleshoot:
           - Health checks, alerts, logs and the dashboard: docs/monitoring.md
           - Run history and tracing: docs/history.md
-          - Troubleshoot a new setup: docs/first-day.md
-          - Refused workers and failed logins: docs/refusals.md
+          - Troubleshooting: docs/troubleshooting.md
           - "On call: fix an alert or incident": docs/on-call.md
-          - End a split brain: docs/split-brain.md
-          - A job ran twice or did not run: docs/missed-runs.md
   - Advanced:
       - Split work into shards or buckets: docs/distributing-work.md
       - Process a batch on many hosts with a feed: docs/feeds.md
@@ -88,7 +85,7 @@ nav:
       - Service discovery reference: docs/discovery-reference.md
       - Store reference: docs/store-reference.md
       - Exceptions to catch: docs/exceptions.md
-      - Metrics, events and history entries: docs/monitoring-reference.md
+      - Monitoring reference: docs/monitoring-reference.md
       - Python API:
           - docs/reference/politics.md
           - docs/reference/politics.leading.md
@@ -172,18 +169,21 @@ plugins:
         asyncio-reference.md: asyncio.md
         dashboard.md: monitoring.md#watch-the-dashboard
         failures-reference.md: failures.md
+        first-day.md: troubleshooting.md
         leases-reference.md: lease-reference.md
         locks-reference.md: lease-reference.md
         mdns.md: peers.md#work-with-bonjour-and-avahi
+        missed-runs.md: troubleshooting.md#my-job-did-not-run
         network-reference.md: discovery-reference.md
         no-multicast.md: peers.md#find-services-in-a-cloud-network
         operations.md: monitoring.md
         operations-reference.md: controlling-jobs.md
         preferred-leader.md: token-worker.md#prefer-one-host
+        refusals.md: troubleshooting.md#the-store-refuses-the-worker
         registry-reference.md: discovery-reference.md
         schedules-reference.md: schedules.md
         shared-key.md: security.md#the-shared-key
-        troubleshooting.md: on-call.md
+        split-brain.md: troubleshooting.md#there-are-two-leaders-split-brain
   - autorefs: {resolve_closest: true}
   - mkdocstrings:
       handlers:
