@@ -50,7 +50,8 @@ class WhileLeading:
         name: the lease name; printable, at most 80 bytes.
         start: starts the service.
         stop: stops the service, and returns once it has stopped.
-        grace: seconds that `stop` may take at shutdown. The lease is renewed meanwhile.
+        grace: seconds that `stop` may take at shutdown. The lease is renewed meanwhile. After that, `process` exits
+            with status 124.
         time_limit: seconds until `stop` is called and the lease handed over; None for no limit. If the service has not
             stopped within `grace`, the lease is released anyway and `process` exits with status 124.
         options: `store`, `servers`, `lease_ttl`, `fast_failover` and `on_event`; see `Options`.

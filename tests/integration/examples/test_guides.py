@@ -447,7 +447,7 @@ class TestAsyncio:
         monkeypatch.setenv("POLITICS_STORE", f"sqlite:///{tmp_path}/leases.db")
         page = recipe("asyncio", "Keep a task running on one host")
         page.print.side_effect = lambda _: signal.raise_signal(signal.SIGTERM)
-        until_sigterm = recipe("asyncio", "Hand over on SIGTERM").until_sigterm
+        until_sigterm = recipe("worker-reference", "Hand over on SIGTERM").until_sigterm
         handler = signal.getsignal(signal.SIGTERM)
         try:
             asyncio.run(until_sigterm(leading("payments", page.watch_payments)))
