@@ -5,9 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 
-def blocks(page: Path) -> Iterator[str]:
-    """Yield the Python code blocks of a page."""
-    yield from re.findall(r"^```python\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
+def blocks(page: Path, after: str = "") -> Iterator[str]:
+    """Yield the Python code blocks of a page, or only those that follow the text `after`."""
+    text = page.read_text()
+    yield from re.findall(r"^```python\n(.*?)^```$", text[text.index(after) :], re.MULTILINE | re.DOTALL)
 
 
 def runs(example: Path, test: str) -> bool:

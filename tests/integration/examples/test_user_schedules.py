@@ -1,4 +1,4 @@
-"""The code of docs/user-schedules.md runs in a Django application, and does what the page says."""
+"""The code of docs/user-schedules.md, and its reference's sweep, run in a Django application and do what they say."""
 
 import json
 import runpy
@@ -15,7 +15,7 @@ from tests.support.processes import ROOT, run, running
 pytest.importorskip("django", reason="Django comes with the dev extra: make test-all")
 
 MODULES = ("jobs", "settings_page", "buttons", "manual_jobs", "sweeping", "start_dates")
-"""Our names for the page's blocks, in their order."""
+"""Our names for the guide's blocks and then the sweep's, in their order."""
 
 APPLICATION = {
     "settings": """
@@ -67,7 +67,9 @@ from politics.testing import FakeTerm, Rehearsal
 
 @pytest.fixture(autouse=True)
 def application(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    page = dict(zip(MODULES, blocks(ROOT / "docs/user-schedules.md"), strict=True))
+    guide = blocks(ROOT / "docs/user-schedules.md")
+    sweep = blocks(ROOT / "docs/schedule-reference.md", after="### Handle more rows, one-offs and start dates")
+    page = dict(zip(MODULES, [*guide, *sweep], strict=True))
     (tmp_path / "customers").mkdir()
     for name, code in ({"__init__": ""} | APPLICATION | page).items():
         (tmp_path / f"customers/{name}.py").write_text(code)

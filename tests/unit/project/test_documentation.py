@@ -171,6 +171,8 @@ SELF_CONTAINED = [page for page in PAGES if any(blocks(page)) and page not in TE
 def test_python_snippets_run(page: Path, tmp_path: Path) -> None:
     """Each block runs as a separate module. Code under `if __name__ == "__main__"` is skipped."""
     for number, code in enumerate(blocks(page), 1):
+        if page.name == "schedule-reference.md" and "from customers." in code:
+            continue  # the sweep needs the Django application of test_user_schedules.py, which runs it
         if re.search(r"^(from|import) django\b", code, re.MULTILINE):
             pytest.importorskip("django", reason="Django comes with the dev extra: make test-all")
         (tmp_path / f"block {number:03}.py").write_text(code)
