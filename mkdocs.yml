@@ -46,12 +46,7 @@ nav:
       - Deploy:
           - Deploy with systemd or Docker: docs/deployment.md
           - Deploy on Kubernetes: docs/kubernetes.md
-          - Upgrades and compatibility: docs/upgrades.md
-          - Supported platforms: docs/platforms.md
-          - Performance: docs/performance.md
-      - Security:
           - Security and authentication: docs/security.md
-          - Tokens and rotated passwords: docs/credential-providers.md
       - Stores:
           - Choose a store: docs/stores.md
           - SQLite: docs/store-sqlite.md
@@ -62,8 +57,6 @@ nav:
           - Redis and Valkey: docs/store-redis.md
           - etcd: docs/store-etcd.md
           - ZooKeeper: docs/store-zookeeper.md
-          - Restore, clone or clean up a store: docs/store-operations.md
-          - Write a custom store: docs/custom-stores.md
       - Monitor and troubleshoot:
           - Health checks, alerts, logs and the dashboard: docs/monitoring.md
           - Run history and tracing: docs/history.md
@@ -77,6 +70,8 @@ nav:
       - Remote objects (RPC): docs/remote-objects.md
       - Share one object among processes: docs/shared-objects.md
       - Tuple spaces and rings: docs/tuples.md
+      - Tokens and rotated passwords: docs/credential-providers.md
+      - Write a custom store: docs/custom-stores.md
   - Reference:
       - Command-line reference: docs/cli.md
       - TokenWorker and Scheduler reference: docs/worker-reference.md
@@ -84,8 +79,11 @@ nav:
       - Lock and lease reference: docs/lease-reference.md
       - Service discovery reference: docs/discovery-reference.md
       - Store reference: docs/store-reference.md
+      - Restore, clone or clean up a store: docs/store-operations.md
       - Exceptions to catch: docs/exceptions.md
       - Monitoring reference: docs/monitoring-reference.md
+      - Supported platforms: docs/platforms.md
+      - Performance: docs/performance.md
       - Python API:
           - docs/reference/politics.md
           - docs/reference/politics.leading.md
@@ -113,6 +111,7 @@ nav:
       - Contributing: CONTRIBUTING.md
   - Project:
       - Comparison with alternatives: docs/comparison.md
+      - Upgrades and compatibility: docs/upgrades.md
       - Changelog: CHANGELOG.md
       - Upgrade from a release before 1.0: docs/upgrades-from-0.md
       - Security policy: SECURITY.md
