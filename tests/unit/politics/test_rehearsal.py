@@ -366,4 +366,4 @@ def test_documented_examples_pass_in_a_fresh_pytest(tmp_path: Path) -> None:
 def test_plugin_has_the_documented_name(request: pytest.FixtureRequest) -> None:
     plugin = request.config.pluginmanager.get_plugin("politics")
     assert getattr(plugin, "__name__", None) == "politics.pytest_plugin"
-    assert "`pytest -p no:politics`" in (ROOT / "docs/testing.md").read_text()
+    assert "`pytest -p no:politics`" in (ROOT / "docs/reference/politics.testing.md").read_text()
