@@ -171,7 +171,7 @@ plugins:
         first-day.md: troubleshooting.md
         leases-reference.md: lease-reference.md
         locks-reference.md: lease-reference.md
-        mdns.md: peers.md#work-with-bonjour-and-avahi
+        mdns.md: discovery-reference.md#work-with-bonjour-and-avahi
         missed-runs.md: troubleshooting.md#my-job-did-not-run
         network-reference.md: discovery-reference.md
         no-multicast.md: peers.md#find-services-in-a-cloud-network
