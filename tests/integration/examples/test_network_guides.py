@@ -16,7 +16,8 @@ from tests.support.documentation import blocks
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE, until
 
-CLIENTS = [code for code in blocks(ROOT / "docs/http.md") if "def get_order" in code]
+REFERENCE = ROOT / "docs/discovery-reference.md"
+CLIENTS = [code for page in (ROOT / "docs/http.md", REFERENCE) for code in blocks(page) if "def get_order" in code]
 
 
 def define(code: str) -> dict[str, Any]:
