@@ -68,12 +68,13 @@ def test_printers_are_lent_in_turn_and_a_busy_one_is_refused(
     registry: Registry, capsys: pytest.CaptureFixture[str]
 ) -> None:
     guide = define("".join(blocks(ROOT / "docs/borrowing.md")).replace("print.example.com", "127.0.0.1"))
+    (show_holders,) = [code for code in blocks(REFERENCE) if "def show_holders" in code]
     guide["offer_printers"](registry)
     with registry.borrow("distributed://shop/Printer?device=P3", timeout=DEADLINE, holder="station 4"):
         guide["print_label"](registry)
         guide["print_labels"](registry, ["order 1"])
         guide["print_if_free"](registry)
-        guide["show_holders"](registry)
+        define(show_holders)["show_holders"](registry)
     first, second, refused, *holders = capsys.readouterr().out.splitlines()
     assert {first.split()[-1], second.split()[-1]} == {"ipp://127.0.0.1/P1", "ipp://127.0.0.1/P2"}
     assert refused == "the printer is busy"
@@ -97,7 +98,7 @@ def test_only_the_current_borrower_can_move_the_plotter(registry: Registry, caps
 
 
 def test_part_of_a_device_can_still_be_called_during_the_next_loan(registry: Registry) -> None:
-    """The limit that the guide states beside the plotter."""
+    """The limit that the reference states for the guide's plotter."""
     moves = []
 
     @by_reference
