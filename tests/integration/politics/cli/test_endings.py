@@ -255,6 +255,8 @@ class RealWorkers:
         else:
             until(lambda: self._job.dashboard_row()["state"] == "no leader")
         until(lambda: len(self._job.history()) >= len(self._cell.history))
+        if self._job.lease().failures.count:  # a tick's record has room for the error only from its next renewal on
+            until(lambda: self._job.lease().failures.error)
 
 
 def run_to_ending(job, workers, ending):
