@@ -7,6 +7,7 @@ import signal
 import sys
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Any
@@ -238,6 +239,13 @@ def leave_dead_holder(test: Rehearsal, name: str) -> None:
     Candidate(test.store.link(), name, renew_with=lambda *_: None).campaign()
 
 
+def strict_recipe() -> Any:
+    """Return the guide's example of a `timeout`, with `strict_timeout` added to its lock."""
+    page = recipe("locks", "Limit the wait")
+    page.Lock = partial(Lock, strict_timeout=True)
+    return page
+
+
 class TestLocks:
     def test_wait_ends_at_the_timeout(self, test: Rehearsal) -> None:
         page = recipe("locks", "Limit the wait")
@@ -248,8 +256,24 @@ class TestLocks:
         holder.resign()
         assert "reserved" in page.reserve("apple")
 
-    def test_strict_wait_ends_at_the_timeout_after_a_restart(self, test: Rehearsal) -> None:
+    def test_request_is_refused_while_the_store_is_unreachable(self, test: Rehearsal) -> None:
         page = recipe("locks", "Limit the wait")
+        test.store.cut()
+        assert "busy" in page.reserve("apple")
+
+    @pytest.mark.parametrize(("seconds_since_crash", "answer", "wait"), [(0, "busy", 5), (11, "reserved", 10)])
+    def test_wait_outlasts_the_timeout_only_if_the_crash_is_a_ttl_old(
+        self, test: Rehearsal, seconds_since_crash: int, answer: str, wait: int
+    ) -> None:
+        page = recipe("locks", "Limit the wait")
+        leave_dead_holder(test, "stock")
+        test.clock.advance(seconds_since_crash)
+        started = test.clock.now()
+        assert answer in page.reserve("apple")
+        assert test.clock.now() - started == pytest.approx(wait, abs=1)
+
+    def test_strict_wait_ends_at_the_timeout_after_a_restart(self, test: Rehearsal) -> None:
+        page = strict_recipe()
         test.store.restart()
         started = test.clock.now()
         assert "busy" in page.reserve("apple")
@@ -288,13 +312,13 @@ class TestLocks:
     def test_only_a_rerun_waits_for_a_holder_that_has_just_died(
         self, test: Rehearsal, takeover: bool, expected: list[str]
     ) -> None:
-        page = recipe("locks", "Wait for the lock in a rerun")
+        page = recipe("lease-reference", "Wait for the lock in a rerun")
         leave_dead_holder(test, "billing")
         page.bill(FakeTerm(takeover=takeover))
         assert printed(page) == expected
 
     def test_rerun_fails_if_a_live_holder_keeps_the_lock(self, test: Rehearsal) -> None:
-        page = recipe("locks", "Wait for the lock in a rerun")
+        page = recipe("lease-reference", "Wait for the lock in a rerun")
         holder = Lock("billing").acquire()
         with pytest.raises(NotElected, match="billing"):
             page.bill(FakeTerm(takeover=True))
@@ -306,7 +330,7 @@ class TestLocks:
     def test_strict_wait_frees_a_lock_only_if_the_crash_is_a_ttl_old(
         self, test: Rehearsal, seconds_since_crash: int, is_freed: bool
     ) -> None:
-        page = recipe("locks", "Limit the wait")
+        page = strict_recipe()
         leave_dead_holder(test, "stock")
         test.clock.advance(seconds_since_crash)
         assert "busy" in page.reserve("apple")
@@ -315,7 +339,7 @@ class TestLocks:
         assert (other_process.attempt() is not None) == is_freed
 
     def test_strict_wait_fails_for_a_free_lock_whenever_the_store_has_lost_it(self, test: Rehearsal) -> None:
-        page = recipe("locks", "Limit the wait")
+        page = strict_recipe()
         for _ in range(3):
             test.store.restart()
             assert "busy" in page.reserve("apple")
@@ -339,7 +363,7 @@ class TestLocks:
         assert sorted(printed(page)) == ["counting the stock", "importing deliveries"]
 
     def test_locks_requested_in_opposite_orders_do_not_deadlock(self, test: Rehearsal) -> None:
-        page = recipe("locks", "Take several locks together")
+        page = recipe("lease-reference", "Take several locks together")
         held = []
 
         def slow_lock(name: str, **options: Any) -> Lock:
@@ -355,7 +379,7 @@ class TestLocks:
         assert held == [True, True]
 
     def test_timeout_releases_the_earlier_locks(self, test: Rehearsal) -> None:
-        page = recipe("locks", "Take several locks together")
+        page = recipe("lease-reference", "Take several locks together")
         holder = Lock("order-2").acquire()
         with pytest.raises(NotElected, match="order-2"):
             page.merge_orders(1, 2)
@@ -367,7 +391,7 @@ class TestLocks:
             test.store.cut()
             test.clock.advance(11)
 
-        page = recipe("locks", "Notice that a lock was lost")
+        page = recipe("locks", "Distributed locks and semaphores")
         with patch("shop.warehouse.send", side_effect=outage) as send, pytest.raises(LeadershipLost):
             page.send_orders(["order 1", "order 2"])
         send.assert_called_once()
