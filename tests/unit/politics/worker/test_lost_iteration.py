@@ -5,10 +5,17 @@ from dataclasses import replace
 
 import pytest
 
-from election import look
-from election.record import State
+from election import LeasePolicy, look
+from election.record import Record, State
+from election.rules import View
+from election.term import metadata_at
+from election.testing import FakeClock
 from politics import ElectionError, Group, Retry, StaticQueueWorker, TokenWorker
+from politics.sharing.agenda import ItemAgenda
 from politics.testing import Rehearsal
+from politics.worker.cron.agenda import TickAgenda
+from politics.worker.cron.policy import TickPolicy
+from politics.worker.cron.schedule import Every
 from politics.worker.slots import Slot, should_restore
 
 GROUP = "report"
@@ -257,3 +264,14 @@ def test_later_tick_on_a_new_store_does_not_wait_for_lost_sessions(hosts):
     buckets.start()
     hosts.until(150)
     assert buckets.starts == [120]
+
+
+def test_schedule_that_rules_out_a_lost_leader_writes_no_wait():
+    clock = FakeClock()
+    ticks = TickAgenda(TickPolicy(GROUP, Every(3600)), LeasePolicy(10.0), clock, remembers=lambda _seconds: True)
+    agenda = ItemAgenda(
+        ticks, 1, lambda: "", clock=clock, session_timeout=20.0, remembers=lambda: False, on_leader=lambda _info: None
+    )
+    view = View().see(Record(0, "me", 1, 10_000, State.VACANT), "version", clock.now())
+    agenda.learn(view, "me")
+    assert "wait" not in metadata_at(agenda.take(view).note, clock.now())
