@@ -135,9 +135,10 @@ bench-tiny: tools .venv/bench $(if $(shell command -v micromamba),$(KUBERNETES_B
 	@basename -s .py tests/bench/[a-z]*.py | BENCH_TINY=1 KUBERNETES_BIN=$$(ls -d $(KUBERNETES_BIN) 2>/dev/null) \
 		xargs -n 1 -P $(PROCESSES) timeout 600 $(BIN)/python -m tests.bench
 
-simulate: fuzz  ## make fuzz, then the deterministic simulation of the protocol under faults: STEPS=1000000 SEED=0
+simulate: fuzz  ## make fuzz, then the simulations of the protocol and of a rare job under faults: STEPS=1000000 SEED=0
 	@$(BIN)/python -m tests.simulation $(STEPS) $(or $(SEED),0)
 	@$(BIN)/python -m tests.simulation.quorum_model $(STEPS) $(STEPS) $(or $(SEED),0)
+	@$(BIN)/python -m tests.simulation.ledger $(STEPS) $(or $(SEED),0)
 
 fuzz: .venv/dev  ## the property-based tests, with twenty times as many random examples: SEED=7 fixes them
 	@$(BIN)/python $(UNSEEDED_PYTEST) $(if $(CI)$(SEED),$(SEEDED)) --timeout 600 --hypothesis-profile thorough \
