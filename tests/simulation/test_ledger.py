@@ -14,6 +14,8 @@ from tests.simulation.ledger.story import Job
 QUICK_SEEDS = range(len(JOBS))
 LEADER = 141
 """A step with this seed kills the leader. After a crash, its replacement starts within a second."""
+NEWCOMER_WINS = 3
+"""After a reboot with this seed, the restarted worker wins the election."""
 CRASH_IN_A_RUN = Step("crash", 2, "in a run", LEADER)
 
 
@@ -54,7 +56,7 @@ def test_quick_seeds_meet_every_event_with_every_kind_and_state_of_job():
 
 @pytest.mark.parametrize("job", [Job("interval", "skip"), Job("sticky")], ids=str)
 def test_finished_run_is_not_repeated_after_a_reboot(job):
-    outcomes, excuses = play_and_judge(job, Step("reboot", 40, seed=LEADER))
+    outcomes, excuses = play_and_judge(job, Step("reboot", 40, seed=NEWCOMER_WINS))
     assert outcomes == ["done", "done"]
     assert Excuse.FORGOTTEN not in excuses
 
