@@ -11,7 +11,7 @@ from tests.simulation.ledger.plans import JOBS, plan_for
 from tests.simulation.ledger.report import describe, shorten
 from tests.simulation.ledger.story import Story
 
-STEPS_PER_SEED = 1250
+STEPS_PER_SEED = 2000
 """A plan takes about a second."""
 QUICK_SEEDS = len(JOBS)
 """`test_ledger.py` has played the seeds below this."""

@@ -27,7 +27,7 @@ class Promise:
         tick: the range in which its `term.tick` lies, if the job has ticks.
         excuse: why it need not happen.
         only_because: why it may happen at all, if the manual normally rules it out.
-        postponed_because: why it may be due later than a whole number of days after the last regular run.
+        postponed_because: why it may be due later than usual.
         is_ruled_out: whether it must not happen. Such a regular run only marks the time of day.
         is_backfill: whether it is a backfill, or repeats one.
         crashes: how often its earlier attempts have crashed.
@@ -221,6 +221,9 @@ class Promises:
             promises = self._after_failure(run, rerun, regular)
         else:
             promises = []
+        # A worker that remembers the earlier run's end does not finish a needless repeat of it.
+        is_needless = kept.excuse is Excuse.END_NOT_RECORDED
+        promises = [promise.excused(Excuse.END_NOT_RECORDED, when=is_needless) for promise in promises]
         if self._may_be_unrecorded(run) and run.outcome != "stopped":
             promises.append(replace(rerun, excuse=Excuse.END_NOT_RECORDED, only_because=Excuse.END_NOT_RECORDED))
         return [self._limit_repeat(promise, run, regular.due) for promise in promises]
@@ -230,8 +233,7 @@ class Promises:
         if self._job.on_error == "done":
             return []
         if self._job.on_error == "backoff":
-            due = Span(run.end + BACKOFF_SECONDS / 2, run.end + BACKOFF_SECONDS)
-            retry = replace(rerun, kind="retry", due=due, deadline=self._timeline.deadline(due.end))
+            retry = self._retry(run, rerun, regular.due)
             return [retry.excused(Excuse.RETRY_OVERTAKEN, when=regular.due.start <= retry.deadline)]
         if not rerun.is_backfill or run.end < regular.due.start:
             return [rerun]
@@ -240,6 +242,18 @@ class Promises:
         if may_have_been_skipped:  # that tick is then no longer due
             return [given_up]
         return [replace(given_up, deadline=run.end - POLL_SECONDS)]
+
+    def _retry(self, run: Run, rerun: Promise, next_due: Span) -> Promise:
+        """Return a `Retry`'s next attempt. Without a schedule, whatever postpones the iterations postpones it too."""
+        due = Span(run.end + BACKOFF_SECONDS / 2, run.end + BACKOFF_SECONDS)
+        postponed_because = None
+        for event in self._story.events:
+            if not self._job.has_ticks and recovery(event).overlaps(Span(run.start, due.end)):
+                seconds, excuse = self._postponement(event, next_due)
+                due = Span(due.start, due.end + seconds)
+                postponed_because = excuse or postponed_because
+        deadline = self._timeline.deadline(due.end)
+        return replace(rerun, kind="retry", due=due, deadline=deadline, postponed_because=postponed_because)
 
     def _limit_repeat(self, promise: Promise, run: Run, next_due: Span) -> Promise:
         """Apply a lost record, a pause and a cancel to a rerun or a retry of `run`."""

@@ -41,7 +41,7 @@ class Timeline:
         self.forgotten = sorted(forgotten)
         self.losses = [event for event in story.events if event.loses_data]
         self.pauses = self._find_pauses()
-        self._outages = sorted(map(recovery, story.events))
+        self._outages = _find_outages(story.events)
         self._holdups = sorted([*self._outages, *map(self._busy, story.ledger)])
         failures = [run.end for run in story.ledger if run.outcome == "failed"]
         self._third_failure = failures[2] if len(failures) > 2 else math.inf
@@ -109,6 +109,18 @@ def recovery(event: Event) -> Span:
     if event.loses_data or event.kind == "crash":
         return Span(event.start, event.end + RECOVERY_SECONDS)
     return Span(event.start, event.end)
+
+
+def _find_outages(events: list[Event]) -> list[Span]:
+    """Return each event's recovery. Workers that replace all the others during a failover begin its wait again."""
+    outages = list[Span]()
+    for event in events:
+        is_in_a_failover = any(outage.has(event.start) for outage in outages)
+        if is_in_a_failover and not event.before & event.after:
+            outages.append(Span(event.start, event.end + RECOVERY_SECONDS))
+        else:
+            outages.append(recovery(event))
+    return outages
 
 
 def chances_to_forget(story: Story) -> list[float]:
