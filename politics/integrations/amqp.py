@@ -50,7 +50,7 @@ from politics.integrations.health import IntegrationHealth
 from politics.leading import Options
 from politics.leading.leader_loop import LeaderLoop
 from politics.runtime.daemon import Daemon, run_in_foreground
-from politics.runtime.error_text import mask_passwords, safe_repr
+from politics.runtime.error_text import mask_passwords, safe_repr, stderr_suffix
 from politics.runtime.loggers import guarded_logger
 from politics.runtime.mistakes.ignored_settings import warn_of_class_settings
 from politics.runtime.validation import check_plain_callables
@@ -388,8 +388,9 @@ class ElectedConsumer(Daemon):
         """
         failed = f"{queue_of(message)}.failed"
         assert self._politics_attempts is not None  # without a limit, no message is given up
-        text = "%s: a message failed %s and is being moved to the queue %s"
-        log.error(text, self.group, counted(self._politics_attempts, "time"), failed, exc_info=failure)
+        text = "%s: a message failed %s and is being moved to the queue %s%s"
+        attempts = counted(self._politics_attempts, "time")
+        log.error(text, self.group, attempts, failed, stderr_suffix(failure), exc_info=failure)
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None

@@ -17,7 +17,7 @@ from election.clock import Clock
 from election.retries import retrying
 from politics.integrations.amqp_connection import is_connected
 from politics.integrations.health import IntegrationHealth
-from politics.runtime.error_text import summarize
+from politics.runtime.error_text import stderr_suffix, summarize
 from politics.runtime.loggers import guarded_logger
 from politics.runtime.validation import describe_unrun_result
 
@@ -115,8 +115,8 @@ class MessageRetrier:
             error = state.outcome.exception()
             assert error is not None
             self._health.blocked(f"a message blocks the queue: {summarize(error)}")
-            text = "%s: a message from %s failed (attempt %d): retrying"
-            log.error(text, self._group, queue_of(message), progress.failures, exc_info=error)
+            text = "%s: a message from %s failed (attempt %d): retrying%s"
+            log.error(text, self._group, queue_of(message), progress.failures, stderr_suffix(error), exc_info=error)
 
         attempts = retrying(
             self._clock,
@@ -135,14 +135,14 @@ class MessageRetrier:
             raise
         except Exception as exc:
             if cannot_retry():
-                text = "%s: a message from %s failed and will not be retried here"
-                log.exception(text, self._group, queue_of(message))
+                text = "%s: a message from %s failed and will not be retried here%s"
+                log.exception(text, self._group, queue_of(message), stderr_suffix(exc))
                 if message.acknowledged:
                     self._health.gave_up(summarize(exc))
                 return
             if self._has_attempts_left(progress):  # so the connection has closed, and the handler may need it
-                text = "%s: a message from %s failed (attempt %d): retrying on a new connection"
-                log.exception(text, self._group, queue_of(message), progress.failures)
+                text = "%s: a message from %s failed (attempt %d): retrying on a new connection%s"
+                log.exception(text, self._group, queue_of(message), progress.failures, stderr_suffix(exc))
                 return
             self._dead_letter(message, exc)
             self._health.gave_up(f"a message was dead-lettered: {summarize(exc)}")

@@ -24,6 +24,7 @@ from politics.integrations.amqp import ElectedConsumer
 from politics.worker import process_all
 from politics.worker.failures import Failures, read_failures
 from tests.support.processes import ROOT, Process, running, suspend
+from tests.support.programs.failing_program import COMPLAINT, run_program
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.proxy import Proxy
 from tests.support.servers.rabbitmq import RabbitMQ
@@ -190,6 +191,15 @@ def test_failing_message_is_retried_and_then_dead_lettered(
         failed = connection.SimpleQueue(f"{queue}.failed").get(timeout=10)
         assert (failed.payload, failed.headers["error"]) == ({"n": "bad"}, "ZeroDivisionError('as it says')")
     assert size(rabbitmq, queue) == 0
+
+
+def test_failed_programs_stderr_is_logged(rabbitmq: RabbitMQ, queue: str, old_store: str, own_log: Any) -> None:
+    publish(rabbitmq, queue, {"n": "bad"})
+    handler = RecordingHandler(lambda _message, _term: run_program())
+    with ElectedConsumer(rabbitmq.url, queue, handler, attempts=2, store=old_store, lease_ttl=LONG_TTL):
+        until(lambda: "is being moved" in own_log.text)
+    failures = [record.getMessage() for record in own_log.records if record.exc_info]
+    assert [text.endswith(COMPLAINT) for text in failures] == [True, True]
 
 
 def test_dead_letter_can_be_replayed_as_in_the_manual(rabbitmq: RabbitMQ, queue: str, old_store: str) -> None:

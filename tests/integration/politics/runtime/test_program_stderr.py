@@ -66,6 +66,16 @@ def test_worker(api, own_log):
     assert COMPLAINT not in repr([events, look(store, lease).note, run_history(lease, store=store)])
 
 
+def test_hook(own_log):
+    worker = TokenWorker(group="shop/job", store=MemoryRegister(), announce=False)
+    worker.on_elected = lambda _term: run_program()
+    worker.start(lambda _term: None)
+    try:
+        assert_failure_is_logged_with_stderr(own_log)
+    finally:
+        worker.stop()
+
+
 def test_leader_loop(own_log):
     with WhileLeading("job", run_program, lambda: None, store=MemoryRegister()):
         assert_failure_is_logged_with_stderr(own_log)
