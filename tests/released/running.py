@@ -272,7 +272,14 @@ def workers(stage: Stage) -> None:
             shown = str(stage.run(status_command))
             if [shown.count(text) for text in ("'led'", "'members': [{", "'hands': {'")] == [4, 4, 2]:
                 break
-        stage.read("letters", "shards/0")
+        stage.read("shards/0")
+
+        def has_local_item() -> bool:
+            """Return whether a renewal has recorded the item that the feeder holds."""
+            stage.read("letters")
+            return "record of letters, note.near" in stage.seen
+
+        until(has_local_item)
         stage.run("trigger ticks")  # the first run succeeds
         stage.run("trigger ticks --wait 60")  # the second run fails
         stage.run(status_command)
