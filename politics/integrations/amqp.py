@@ -389,8 +389,8 @@ class ElectedConsumer(Daemon):
         failed = f"{queue_of(message)}.failed"
         assert self._politics_attempts is not None  # without a limit, no message is given up
         text = "%s: a message failed %s and is being moved to the queue %s%s"
-        attempts = counted(self._politics_attempts, "time")
-        log.error(text, self.group, attempts, failed, stderr_suffix(failure), exc_info=failure)
+        how_often = counted(self._politics_attempts, "time")
+        log.error(text, self.group, how_often, failed, stderr_suffix(failure), exc_info=failure)
 
         def log_retry(state: RetryCallState) -> None:
             assert state.outcome is not None
