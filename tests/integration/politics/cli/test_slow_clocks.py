@@ -22,6 +22,12 @@ from tests.support.waiting import DEADLINE, STEADY_TTL, until
 MONTH = 30 * 86_400
 
 
+@pytest.fixture(autouse=True)
+def _without_mdns(monkeypatch):
+    """Match no interface. mDNS would find a process whatever its clock, and the workers of other tests too."""
+    monkeypatch.setenv("POLITICS_INTERFACES", "192.0.2.0/24")
+
+
 @contextlib.contextmanager
 def slow_host(part, store, seconds_behind=60, ttl=STEADY_TTL):
     """Run a part of `slow_clock.py` until the block ends, and then kill it."""
@@ -133,7 +139,6 @@ def test_doctor_waits_for_a_heartbeat(own_memcached, monkeypatch):
     store = own_memcached.url
     monkeypatch.setattr("politics.cli.doctor.RECHECK_SECONDS", DEADLINE)
     with monkeypatch.context() as patch, contextlib.closing(open_register(store)) as register:
-        patch.setenv("POLITICS_INTERFACES", "192.0.2.0/24")  # no mDNS
         patch.setenv("POLITICS_HEARTBEAT", "1")
         with slow_host("standby", store):
             patch.undo()
@@ -143,7 +148,8 @@ def test_doctor_waits_for_a_heartbeat(own_memcached, monkeypatch):
     assert workers.startswith("1 ")
 
 
-def test_services_names_a_provider_whose_heartbeat_looks_old(old_store):
+def test_services_names_a_provider_whose_heartbeat_looks_old(old_store, monkeypatch):
+    monkeypatch.setenv("POLITICS_INTERFACES", "127.0.0.1")  # a provider needs an address to serve on
     with slow_host("service", old_store):
         pass
     listing = politics("services", "--store", old_store)
