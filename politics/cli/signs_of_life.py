@@ -22,7 +22,10 @@ from politics.ops.overview.polling.groups import GroupPoller
 from politics.ops.overview.row import DAY, Row
 
 OLD_LEASE_WATCH_SECONDS = 10.0
-"""The longest wait for a lease that looks over a day old. Its TTL may be hours, and few clocks are that far behind."""
+"""The longest wait for a lease that looks over a day old. Its TTL may be hours, and few clocks are that far behind.
+
+A live leader with such a clock can be retired if its TTL is 30 seconds or more, because it may not renew in this time.
+"""
 
 
 def poll_until_confirmed(poller: GroupPoller) -> list[Row]:

@@ -28,6 +28,8 @@ def ran_since(
 ) -> Recency:
     """Check that a successful run has started since the Unix time `earliest`.
 
+    A worker that has not run yet is unknown until one period after its latest election, and then critical.
+
     Args:
         status: the job's lease.
         problems: the verdict on it.

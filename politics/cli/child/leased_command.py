@@ -1,4 +1,7 @@
-"""Runs a command for as long as a lease or loan is held. Shared by `politics lock` and `politics borrow`."""
+"""Runs a command for as long as a lease or loan is held. Shared by `politics lock` and `politics borrow`.
+
+The command can outlive its lease if this process is killed or stopped in the instant after starting it.
+"""
 
 import contextlib
 import math

@@ -152,10 +152,12 @@ class Jobs:
         Args:
             work: the function or class.
             name: the task name stored in jobs. Defaults to the name of the function or class.
-            find: for a class, takes an `id` and returns the object, or None if it does not exist.
+            find: for a class, takes an `id` and returns the object, or None if it does not exist. After None, the
+                job is tried again, unless this was its third or a later attempt.
             queue: the queue for this task's calls.
             retries: how often a failed call is retried before it is dead-lettered.
-            backoff: the longest delay in seconds before the first retry. It doubles with each retry.
+            backoff: the longest delay in seconds before the first retry. It doubles with each retry, up to an hour.
+                Each delay is shortened at random by up to half.
             timeout: seconds after which a call is aborted and counts as failed. Unlimited by default.
             keep: seconds to keep the result. 0 discards it immediately.
 
@@ -214,6 +216,10 @@ class Jobs:
 
             jobs.later(video.encode, "720p", priority=5)
 
+        A task's own parameters cannot be named `priority`, `run_at`, `key`, `on` or `once`. Tuples arrive as lists, and
+        dictionary keys as strings. Even with an annotation, a `StrEnum` or `IntEnum` arrives as a string or an integer.
+        Arguments of over 1 MB are rejected, and for such a result, `Receipt.result` raises `NoResult`.
+
         Args:
             work: the task or bound method.
             args, kwargs: the arguments: anything that `Queue.put` accepts, plus dataclasses and enums that appear in
@@ -221,7 +227,7 @@ class Jobs:
             priority, run_at, key, on: as for `Queue.put`. A job that already has the `key` keeps its own `run_at` and
                 `priority`. To move it, call `Receipt.cancel`, and enqueue it again.
             once: the term of a `Scheduler` tick. The same call is enqueued only once per tick, even if several
-                processes run the tick.
+                processes run the tick. Two calls are the same if their task and arguments are equal.
 
         Returns:
             A receipt for getting the result.
