@@ -41,6 +41,9 @@ _SPECIAL_IN_PASSWORD = re.compile(r"[/?#\[\]]|%(?![0-9A-Fa-f]{2})")
 def escape_password(text: str) -> str:
     """Percent-encode the password in `//user:password@host…`, for PostgreSQL or MySQL.
 
+    A password may therefore contain an unescaped `/ ? # [ ]`, an inner space or a stray `%`. The user must still encode
+    `@`, and a space at either end.
+
     The text is returned unchanged if `user:password` could also be a host with its port and more, as in
     `//db:5432/shop?user=me@corp`.
     """
