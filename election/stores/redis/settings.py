@@ -1,6 +1,5 @@
 """Parses Redis URLs into the arguments of a redis-py connection, the Sentinels and our own options."""
 
-import inspect
 import re
 import ssl
 from typing import Any
@@ -8,6 +7,7 @@ from urllib.parse import SplitResult, unquote, urlencode
 
 from redis.connection import SSLConnection, parse_url
 
+from election.runtime.callables import signature
 from election.stores.redis.sentinel import Sentinels
 from election.stores.urls.parsing import address, check_unix_sockets, pop_tls_files
 
@@ -113,6 +113,6 @@ def _portable_tls_settings(settings: dict[str, Any]) -> dict[str, Any]:
     if "ssl_min_version" in settings:
         changes["ssl_min_version"] = int(settings["ssl_min_version"])
     relax_option = "ssl_exclude_verify_flags"  # redis-py 7.0 and later; see `connections.tls.tls_context`
-    if relax_option in inspect.signature(SSLConnection).parameters:
+    if relax_option in signature(SSLConnection).parameters:
         changes[relax_option] = [ssl.VERIFY_X509_STRICT]
     return changes

@@ -4,10 +4,10 @@ An attribute only causes a warning, because it may belong to the application. A 
 """
 
 import functools
-import inspect
 from collections.abc import Callable, Collection, Mapping
 from typing import ParamSpec, TypeVar
 
+from election.runtime.callables import signature
 from election.runtime.missing_method import MissingMethod
 from politics._compat.subclasses import uses_attribute
 from politics.runtime.mistakes.ignored_settings import warn_ignored
@@ -90,7 +90,7 @@ def advise_on_keywords(keywords: Mapping[str, object], known: Collection[str]) -
 
 def advising_on_keywords(method: Callable[P, T]) -> Callable[P, T]:
     """Make a method's `TypeError` for a familiar keyword argument say what to write instead."""
-    known = inspect.signature(method).parameters
+    known = signature(method).parameters
 
     @functools.wraps(method)
     def advising(*arguments: P.args, **keywords: P.kwargs) -> T:
