@@ -94,10 +94,11 @@ class RegisteredTask:
         if kwargs:
             data["kwargs"] = kwargs
         try:
-            classes = self._classes(data.get("method"))
+            method_name = data.get("method")
+            classes = self._classes(method_name)
             stores_instance = "method" in data and not self.find
             state = extra_state(work.__self__, classes) if stores_instance else {}
-            packed = {name: pack_objects(value, classes) for name, value in data.items()}
+            packed = {key: pack_objects(value, classes, self._holder(key, method_name)) for key, value in data.items()}
             if state:
                 packed["state"] = state  # added last, because `extra_state` returns it already packed
             return packed
@@ -109,6 +110,12 @@ class RegisteredTask:
         if isinstance(self.work, type):
             return classes_of(self.work, self._method(method))
         return classes_of(self.work)
+
+    def _holder(self, key: str, method: str | None) -> Callable[..., Any]:
+        """Return the function or class whose annotations describe one key of the job data."""
+        if isinstance(self.work, type) and key in ("args", "kwargs"):
+            return self._method(method)
+        return self.work
 
     def _identify(self, owner: Any) -> Any:
         if not self.find:
@@ -125,15 +132,19 @@ class RegisteredTask:
             BadJob: the arguments do not match the signature, or the method does not exist.
             ObjectGone: `find` returned None.
         """
-        classes = self._classes(data.get("method"))
+        method_name = data.get("method")
+        classes = self._classes(method_name)
         work = self.work
-        stored = {name: unpack_objects(data.get(name, empty), classes) for name, empty in CALL_DEFAULTS.items()}
+        stored = {
+            key: unpack_objects(data.get(key, empty), classes, self._holder(key, method_name))
+            for key, empty in CALL_DEFAULTS.items()
+        }
         args = stored["args"]
         kwargs = stored["kwargs"]
         if not isinstance(args, list) or not isinstance(kwargs, dict):
             raise BadJob(f"{self.name} cannot be called with args={args!r} and kwargs={kwargs!r}")
         if isinstance(work, type):  # call one of its methods, with the rebuilt object as `self`
-            work = self._method(data.get("method"))
+            work = self._method(method_name)
             args = [self._object(stored["object"], stored["state"], classes), *args]
         _check_arguments(self.name, work, args, kwargs)
         return functools.partial(work, *args, **kwargs)
