@@ -251,8 +251,9 @@ class LoanQueue:
         """Confirm or renew a loan, and record it before the borrower is told. Raises `LoanLost` if it has ended."""
         device = borrower.device
         assert device is not None
+        assert borrower.address is not None
         journal = device.journal
-        loan_id = journal.loan_id(str(borrower.address)) if journal else ""
+        loan_id = journal.loan_id(borrower.address) if journal else ""
 
         # 1. Extend the loan in memory.
         with self._lock:
@@ -288,13 +289,16 @@ class LoanQueue:
         device = self.devices.get(key)
         if device is None:
             return 0
-        loan_id = device.journal.loan_id(address) if device.journal else ""
+        loan_ids = device.journal.possible_ids(address) if device.journal else set()
         holder = device.holder
-        # An inherited loan has no address, so its record identifies it.
-        if holder is not None and (str(holder.address) == address or holder.records == {loan_id}):
-            self.end(holder)
+        if holder is not None:
+            # An inherited loan has no address, so its record identifies it.
+            has_only_this_record = bool(holder.records) and holder.records <= loan_ids
+            if str(holder.address) == address or has_only_this_record:
+                self.end(holder)
         if device.journal is not None:  # a disconnect may have ended the loan, but not yet deleted its record
-            device.journal.delete(loan_id)
+            for loan_id in loan_ids:
+                device.journal.delete(loan_id)
         with self._lock:
             return device.revision if device.holder is None else 0
 
