@@ -163,10 +163,25 @@ class Offer:
     @property
     def local_url(self) -> LocalURL | None:
         """The registered `url=`, if it has a loopback or wildcard host."""
+        return None if self._is_served_object else local_url(self.service.url)
+
+    @property
+    def _is_served_object(self) -> bool:
+        """Whether the service is an object that its registry serves, rather than a `url=`."""
         address = remote_address(self.service.url)
         lender = remote_address(self.lender)
-        is_served_object = address is not None and lender is not None and _is_same_server(address, lender)
-        return None if is_served_object else local_url(self.service.url)
+        return address is not None and lender is not None and _is_same_server(address, lender)
+
+    def is_for(self, address: Address) -> bool:
+        """Return whether this offer is for the object at `address`, whose provider may since have moved.
+
+        A move changes only the host. The ID of an object that a registry serves is random, so it identifies that object
+        on any host. A `url=` has to match in full, because other servers may use the same name.
+        """
+        offered = remote_address(self.service.url)
+        if offered is None or (offered.object_id, offered.port) != (address.object_id, address.port):
+            return False
+        return offered == address or self._is_served_object
 
     def from_another_host(self, hosts: Sequence[str]) -> Offer:
         """Return this offer for a client on another host, where its `local_url` would lead to the wrong machine.
