@@ -12,6 +12,7 @@ from typing import Any
 from election.clock import uptime
 from election.runtime.forks import call_after_fork
 
+DUPLICATE_SIGNAL_SECONDS = 1.0
 _MAX_SOCKET_TIMEOUT_SECONDS = 3600.0  # a socket rejects an infinite timeout
 _active_queues: list["SignalQueue"] = []
 """The queues that currently handle signals, outermost first."""
@@ -88,6 +89,28 @@ class SignalQueue:
             signal.signal(number, handler)
         if self._previous_wakeup_fd is not None:
             signal.set_wakeup_fd(self._previous_wakeup_fd)
+
+
+class StopRequest:
+    """The signal that began a graceful shutdown. A second signal ends that shutdown, unless it is a duplicate.
+
+    One stop can arrive twice: systemd sends its own SIGTERM right after an `ExecStop=/bin/kill`, and sends it both to
+    us and to `uv run`, which forwards it. So the same signal within `DUPLICATE_SIGNAL_SECONDS` counts once. Ctrl-C
+    always counts, because a user who presses it twice does not want to wait.
+
+    Create it just before reading further signals, or a duplicate that has waited in the queue would seem late.
+
+    Args:
+        number: the signal, or None if something else began the shutdown.
+    """
+
+    def __init__(self, number: int | None) -> None:
+        self._number = number
+        self._duplicates_until = uptime() + DUPLICATE_SIGNAL_SECONDS
+
+    def is_duplicate(self, number: int) -> bool:
+        """Return whether a signal that has just arrived belongs to this request."""
+        return number == self._number and number != signal.SIGINT and uptime() <= self._duplicates_until
 
 
 def _restore_after_fork() -> None:

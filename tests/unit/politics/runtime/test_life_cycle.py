@@ -112,10 +112,10 @@ def test_thread_join_times_out_under_eventlet() -> None:
 def test_duplicate_signal_counts_once_except_for_ctrl_c(name: str, seconds: float, outcome: tuple[int, str]) -> None:
     program = """
 import os, signal, sys, time
+from discovery import signals
 from politics import TokenWorker
-from politics.runtime import daemon
 
-daemon.DUPLICATE_SIGNAL_SECONDS *= 60
+signals.DUPLICATE_SIGNAL_SECONDS *= 60
 
 def work(term):
     os.kill(os.getpid(), signal.Signals[sys.argv[1]])
