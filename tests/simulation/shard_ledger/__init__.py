@@ -1,0 +1,15 @@
+"""The manual's promise to a shard's owner: after a worker's death, does `perform` learn that it has work to repair?
+
+    python -m tests.simulation.shard_ledger FIRST_SEED COUNT
+
+Real `ShardWorker`s run on the fake clock while processes are killed, stopped, added and replaced, often in the middle
+of a failover. Their hooks are slow, and hooks and jobs sometimes fail. They write a ledger, to which the test adds its
+kills. The judge reads only that ledger, and never sees a record.
+
+| Module | Job |
+|---|---|
+| `hosts` | plays a seed, and returns its ledger |
+| `judge` | the ledger's lines, and the promises that they must keep |
+
+**Not covered:** outages of the store, frozen hosts, and jobs that ignore `term.lost`.
+"""
