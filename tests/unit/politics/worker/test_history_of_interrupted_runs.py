@@ -1,0 +1,158 @@
+"""A run that is cut short has exactly one entry in the history, whatever happens to its process and to the store."""
+
+import pytest
+
+from election import StoreUnavailable
+from politics import Scheduler, TokenWorker, run_history
+
+NAME = "shop/bill"
+SCHEDULE = "2 0 * * *"
+TICK_SECONDS = 120
+OUTAGE_SECONDS = 30
+RECOVERY_SECONDS = 30
+
+
+class Deployment:
+    """Starts the processes of a nightly job, which runs until it is asked to stop."""
+
+    def __init__(self, kind, clock):
+        self.kind = kind
+        self.clock = clock
+        self.terms = []
+
+    def work(self, term):
+        term.lost.wait()
+        term.check()
+
+    def start(self, on_failover="skip", store=None):
+        def bill(term):
+            self.terms.append(term)
+            self.work(term)
+
+        if self.kind == "scheduler":
+            worker = Scheduler("shop", grace=1, store=store)
+            worker.cron(SCHEDULE, on_failover=on_failover)(bill)
+            worker.start()
+        else:
+            worker = TokenWorker(group=NAME, schedule=SCHEDULE, on_failover=on_failover, grace=1, store=store)
+            worker.start(bill)
+        return worker
+
+    def start_and_wait_for_the_run(self, **options):
+        worker = self.start(**options)
+        self.clock.advance(TICK_SECONDS + 5)
+        return worker
+
+    def outcomes(self):
+        """Return the outcomes in the history, oldest first, after checking that they belong to the job's calls."""
+        runs = run_history(NAME)[::-1]
+        assert [(run.tick, run.fence) for run in runs] == [(term.tick, term.fence) for term in self.terms]
+        return [run.outcome for run in runs]
+
+
+@pytest.fixture(params=["scheduler", "worker"])
+def deployment(request, fake_clock):
+    return Deployment(request.param, fake_clock)
+
+
+def keep_running(_store):
+    pass
+
+
+def restart_with_data(store):
+    store.restore(dict(store.cells))
+
+
+def restart_empty(store):
+    store.restart()
+
+
+@pytest.mark.parametrize("has_standby", [False, True], ids=["replacement", "standby"])
+def test_tick_that_dies_with_the_stores_host_is_listed(deployment, fake_clock, fake_store, has_standby):
+    leader = deployment.start_and_wait_for_the_run()
+    if has_standby:
+        deployment.start()
+        fake_clock.advance(1)
+    fake_clock.pause(leader)
+    restart_with_data(fake_store)
+    if not has_standby:
+        deployment.start()
+    fake_clock.advance(RECOVERY_SECONDS)
+    assert deployment.outcomes() == ["interrupted"]
+
+
+@pytest.mark.parametrize("event", [keep_running, restart_with_data, restart_empty])
+def test_tick_that_an_outage_stops_is_listed_by_the_only_process(deployment, fake_clock, fake_store, event):
+    deployment.start_and_wait_for_the_run()
+    fake_store.cut()
+    fake_clock.advance(OUTAGE_SECONDS)
+    event(fake_store)
+    fake_store.heal()
+    fake_clock.advance(RECOVERY_SECONDS)
+    assert deployment.outcomes() == ["interrupted"]
+
+
+def test_tick_is_listed_after_the_store_has_only_refused_writes(deployment, fake_clock, fake_store):
+    def refuse_writes(method):
+        if method.startswith("swap"):
+            raise StoreUnavailable("the disk is full")
+
+    link = fake_store.link()
+    deployment.start_and_wait_for_the_run(store=link)
+    link.before = refuse_writes
+    fake_clock.advance(OUTAGE_SECONDS)
+    link.before = lambda _method: None
+    fake_clock.advance(RECOVERY_SECONDS)
+    assert deployment.outcomes() == ["interrupted"]
+
+
+@pytest.mark.parametrize("outcome", ["interrupted", "done"])
+@pytest.mark.parametrize("event", ["with its data", "empty", "from a snapshot"])
+def test_run_is_listed_once_if_a_standby_takes_over_after_a_restart(deployment, fake_clock, fake_store, event, outcome):
+    if outcome == "done":
+        deployment.work = lambda _term: fake_clock.advance(20)
+    earlier = deployment.start()  # so that the snapshot has another fencing token than the run
+    fake_clock.advance(TICK_SECONDS - 30)
+    earlier.stop()
+    snapshot = dict(fake_store.cells)
+    leader = deployment.start()
+    fake_clock.advance(35)
+    deployment.start()
+    fake_clock.advance(1)
+
+    fake_store.cut()
+    fake_clock.advance(OUTAGE_SECONDS)
+    fake_store.restore({"with its data": dict(fake_store.cells), "empty": {}, "from a snapshot": snapshot}[event])
+    fake_store.heal()
+    fake_store.cut(leader)  # so that the standby wins
+    fake_clock.advance(RECOVERY_SECONDS)
+    fake_store.heal()
+    fake_clock.advance(RECOVERY_SECONDS)
+    assert deployment.outcomes() == [outcome]
+
+
+def test_tick_that_was_listed_before_a_restart_is_not_listed_again(deployment, fake_clock, fake_store):
+    deployment.start_and_wait_for_the_run().stop()
+    restart_with_data(fake_store)
+    deployment.start()
+    fake_clock.advance(RECOVERY_SECONDS)
+    assert deployment.outcomes() == ["interrupted"]
+    assert "died" not in run_history(NAME)[0].error
+
+
+@pytest.mark.parametrize("checks_the_term", [False, True], ids=["abandoned", "stopped"])
+def test_each_run_that_a_deployment_cuts_short_is_listed_once(deployment, fake_clock, checks_the_term):
+    if not checks_the_term:
+        deployment.work = lambda _term: fake_clock.advance(3600)
+    worker = deployment.start_and_wait_for_the_run(on_failover="rerun")
+    for _ in range(3):
+        worker.stop()
+        fake_clock.pause(worker)  # its process exits
+        worker = deployment.start(on_failover="rerun")
+        fake_clock.advance(5)
+    deployment.work = lambda _term: None
+    worker.stop()
+    fake_clock.pause(worker)
+    deployment.start(on_failover="rerun")
+    fake_clock.advance(5)
+    assert deployment.outcomes() == ["interrupted"] * 4 + ["done"]
