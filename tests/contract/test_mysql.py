@@ -443,6 +443,17 @@ def test_fence_guard_rejects_stale_tokens_despite_snapshots_and_defaults(mysql: 
         two.commit()
 
 
+def test_fence_guard_reads_rows_that_are_dictionaries(mysql: MySQLServer, database: str) -> None:
+    guard = FenceGuard("ledger")
+    with mysql.connection(database, autocommit=False, cursorclass=pymysql.cursors.DictCursor) as connection:
+        guard.prepare(connection)
+        guard.check(connection, 8)
+        connection.commit()
+        guard.prepare(connection)
+        with pytest.raises(StaleFence, match=r"\b7\b.*\b8\b"):
+            guard.check(connection, 7)
+
+
 def test_new_leader_waits_for_an_open_fenced_transaction(mysql: MySQLServer, database: str) -> None:
     guard = FenceGuard("ledger")
     with mysql.connection(database, autocommit=False) as one, mysql.connection(database, autocommit=False) as two:

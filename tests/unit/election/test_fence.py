@@ -35,6 +35,19 @@ def effect(db: sqlite3.Connection, fence: int) -> None:
         db.execute("INSERT INTO effects VALUES (?)", (fence,))
 
 
+def as_dictionary(cursor: sqlite3.Cursor, row: tuple[Any, ...]) -> dict[str, Any]:
+    return {column[0]: value for column, value in zip(cursor.description, row, strict=True)}
+
+
+@pytest.mark.parametrize("row_factory", [as_dictionary, sqlite3.Row])
+def test_rows_need_not_be_tuples(db: sqlite3.Connection, row_factory: Any) -> None:
+    db.row_factory = row_factory
+    effect(db, 8)
+    FenceGuard("pork").prepare(db)
+    with pytest.raises(StaleFence, match=r"\b7\b.*\b8\b"):
+        effect(db, 7)
+
+
 def test_check_rejects_only_smaller_fences(db: sqlite3.Connection) -> None:
     for fence in (3, 3, 7):
         effect(db, fence)
