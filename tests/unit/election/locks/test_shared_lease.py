@@ -8,8 +8,10 @@ from election import BadPolicy, LeaseTerm, StoreUnavailable, ask_to_resign, look
 from election.cell import write_orders
 from election.clock import wall_ms
 from election.locks.rules import (
+    LAST_HOLD_KEY,
     LAST_SUCCESS_KEY,
     MAX_LISTED_SHARERS,
+    ON_TIME_KEY,
     UNLISTED_SHARERS,
     shared_metadata,
     sharers,
@@ -155,6 +157,37 @@ def test_joining_with_a_different_ttl_is_rejected(world: World) -> None:
         candidate.attempt()
 
 
+@pytest.fixture
+def old_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every record look an hour old to a sharer."""
+    monkeypatch.setattr("election.locks.shared_lease.wall_ms", lambda: wall_ms() + 3_600_000)
+
+
+@pytest.mark.parametrize("ttl", [5.0, 20.0])
+def test_dead_sharer_with_a_different_ttl_is_waited_out(world: World, old_records: None, ttl: float) -> None:
+    dead = share(world)  # nothing renews it
+    candidate = SharedCandidate(
+        world.store.link(), NAME, World(ttl=ttl).policy, clock=world.clock, renew_with=lambda *_: None
+    )
+    assert candidate.attempt() is None
+    world.clock.advance(9)
+    assert candidate.attempt() is None
+    world.clock.advance(2)
+    term = candidate.attempt()
+    assert term is not None
+    assert term.fence > dead.fence
+    assert record(world).ttl == ttl
+
+
+def test_different_ttl_is_rejected_once_a_sharer_with_a_slow_clock_renews(world: World, old_records: None) -> None:
+    share(world)
+    candidate = SharedCandidate(world.store.link(), NAME, World(ttl=5.0).policy, clock=world.clock)
+    assert candidate.attempt() is None
+    world.live(world.policy.ttl / 2)
+    with pytest.raises(BadPolicy, match="ttl of 10 s"):
+        candidate.attempt()
+
+
 def test_sharer_cannot_proclaim_a_note(world: World) -> None:
     with pytest.raises(BadPolicy, match="note"):
         share(world).proclaim({"mine": 1})
@@ -175,16 +208,23 @@ def test_lease_with_unlisted_sharers_expires_instead_of_opening(world: World) ->
     assert other.attempt()
 
 
-def test_full_sharer_list_fits_in_the_largest_record() -> None:
+@pytest.mark.parametrize(
+    ("timestamps", "host_length"),
+    [
+        ([LAST_SUCCESS_KEY], 64),
+        ([LAST_SUCCESS_KEY, ON_TIME_KEY, LAST_HOLD_KEY], 32),  # Linux limits a host name to 64 bytes
+    ],
+)
+def test_full_sharer_list_fits_in_the_largest_record(timestamps: list[str], host_length: int) -> None:
     names = functools.reduce(with_me, (f"{number:012x}" for number in range(MAX_LISTED_SHARERS + 1)), frozenset[str]())
-    note = shared_metadata("f" * 32, names, {LAST_SUCCESS_KEY: MAX_NUMBER}, True)
+    note = shared_metadata("f" * 32, names, dict.fromkeys(timestamps, MAX_NUMBER), True)
     Record(
         fence=MAX_NUMBER,
         holder="f" * 32,
         seq=MAX_NUMBER,
         ttl_ms=3_600_000,
         state=State.VACANT,
-        host="\N{LATIN SMALL LETTER A WITH DIAERESIS}" * 64,
+        host="\N{LATIN SMALL LETTER A WITH DIAERESIS}" * host_length,
         pid=MAX_NUMBER,
         at_ms=wall_ms(),
         forgotten=True,
