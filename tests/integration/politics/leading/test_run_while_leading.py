@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import politics.leading.while_leading
-from election import BadPolicy, BadStoreURL, Event, ask_to_resign, open_register
+from election import BadPolicy, BadStoreURL, Event, ask_to_resign, look, open_register
 from election.clock import SystemClock
 from election.testing import FaultyStore
 from politics.leading import WhileLeading
@@ -242,6 +242,30 @@ def test_service_stops_before_the_lease_expires_in_a_store_outage(caplog: pytest
         until(lambda: len(service.calls) == 3)
     assert "not renewed, " in caplog.text
     assert "overlapped" not in caplog.text
+
+
+@pytest.mark.parametrize("start_raises", [False, True])
+def test_stop_in_a_store_outage_is_not_a_failure(start_raises: bool, own_log: pytest.LogCaptureFixture) -> None:
+    store = FaultyStore(SystemClock())
+    register = store.link()
+    stopped = threading.Event()
+    starts = list[None]()
+
+    def serve() -> None:
+        stopped.clear()
+        starts.append(None)
+        stopped.wait()
+        if start_raises and len(starts) == 1:
+            raise OSError("the socket is closed")
+
+    with WhileLeading("scheduler", serve, stopped.set, store=register, lease_ttl=TTL):
+        until(lambda: starts)
+        register.cut = True
+        assert stopped.wait(DEADLINE)
+        register.cut = False
+        until(lambda: len(starts) == 2)
+        assert "failures" not in look(store.link(), "scheduler").note
+    assert "the job failed" not in own_log.text
 
 
 def test_stop_that_outlasts_the_lease_logs_an_error(caplog: pytest.LogCaptureFixture) -> None:
