@@ -8,11 +8,15 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from sqlalchemy import update
 
-from politics.jobs import Queue
+from politics.jobs import Queue, tables
 from tests.support.commands import Result, politics
 from tests.support.processes import running
+from tests.support.queues import taken
 from tests.support.waiting import DEADLINE
+
+HOUR = 3600
 
 
 @pytest.fixture
@@ -60,6 +64,46 @@ def test_stats_show_each_queue(url: str, letters: Queue) -> None:
     assert held
     assert letters.size() == 2
     assert letters.queues() == ["letters", "parcels"]
+
+
+def move_back(queue: Queue, seconds: float) -> None:
+    """Change all jobs as if they had been enqueued this much earlier."""
+    earlier = {"put_at": tables.jobs.c.put_at - seconds, "until": tables.jobs.c.until - seconds}
+    queue._database.run(update(tables.jobs).values(earlier))
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_oldest_counts_a_delayed_job_from_when_it_became_due(url, letters, is_paused):
+    if is_paused:
+        assert jobs(url, "pause", "letters").status == 0
+    letters.put("Ann", run_at=timedelta(hours=5))
+    letters.put("Bob", run_at=timedelta(days=1))
+    move_back(letters, 4 * HOUR)
+    assert letters.stats().oldest is None
+    move_back(letters, 2 * HOUR)
+    letters.put("Cid")
+    [shown] = json.loads(jobs(url, "stats", "--json").out)
+    assert (shown["waiting"], shown["later"], shown["paused"]) == (1, 2, is_paused)
+    assert shown["oldest"] == pytest.approx(HOUR, abs=DEADLINE)
+
+
+def test_oldest_never_counts_time_before_a_job_was_enqueued(letters):
+    letters.put("Ann", run_at=timedelta(days=-7))
+    assert letters.stats().oldest == pytest.approx(0, abs=DEADLINE)
+    move_back(letters, HOUR)
+    assert letters.stats().oldest == pytest.approx(HOUR, abs=DEADLINE)
+
+
+def test_oldest_counts_a_due_retry_but_no_running_or_finished_job(url):
+    with Queue(url, "letters", backoff=60) as letters:
+        letters.put_many(["Ann", "Bob", "Cid"])
+        taken(letters).complete()
+        fail(letters)
+        held = taken(letters)
+        assert letters.stats().oldest is None
+        held.complete()
+        move_back(letters, 2 * HOUR)
+        assert letters.stats().oldest == pytest.approx(2 * HOUR - 60, abs=DEADLINE + 30)
 
 
 def test_stats_watch_refreshes_until_a_signal(url: str, letters: Queue) -> None:

@@ -6,11 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+import politics.jobs.job
 import politics.jobs.tasks.worker
 from election import StaleFence
 from politics.jobs import Jobs, JobWorker, NoResult, current_job
-from tests.support.queues import term
-from tests.support.waiting import DEADLINE
+from politics.jobs.admin import JobAdmin
+from politics.jobs.tables import JobState
+from tests.support.queues import taken, term
+from tests.support.waiting import DEADLINE, until
 
 
 @pytest.fixture
@@ -40,6 +43,28 @@ def test_results_subtasks_and_dead_letters(jobs: Jobs, monkeypatch: pytest.Monke
         jobs.queue("default").backoff = 0.01
         with pytest.raises(NoResult, match="Unknown task 'encode'"):
             jobs.receipt(jobs.queue("default").put({"task": "encode"})).result(DEADLINE)
+
+
+def test_deferral_of_an_outdated_call_grows_although_its_task_has_no_backoff(jobs):
+    jobs.task(name="mail", backoff=0)(lambda customer: None)
+    queue = jobs.queue("default")
+    job = queue.put({"task": "mail", "args": ["Ann", "de"]})
+    admin = JobAdmin(jobs.database)
+    for _ in range(20):  # as if workers had deferred it that often
+        taken(queue).release()
+    with JobWorker(jobs):
+        until(lambda: admin.show(job).error, "a deferral")
+    deferred = admin.show(job)
+    assert (deferred.state, deferred.attempt) == (JobState.LATER, 21)
+    assert deferred.seconds > 120
+
+
+def test_outdated_calls_do_not_hold_up_a_task_that_has_no_backoff(jobs, monkeypatch):
+    monkeypatch.setattr(politics.jobs.job, "DEFER_SECONDS", 3600.0)
+    mail = jobs.task(name="mail", backoff=0)(lambda customer, language: language)
+    jobs.queue("default").put({"task": "mail", "args": ["Ann"]})
+    with JobWorker(jobs, concurrency=1):
+        assert mail.later("Bob", "en").result(DEADLINE) == "en"
 
 
 def test_concurrent_calls_for_one_tick_are_enqueued_once(jobs: Jobs) -> None:
