@@ -26,7 +26,7 @@ class Delivery:
     Args:
         scheduler: the Celery scheduler that holds the entry.
         producer: this beat's producer, whose connection has just been checked.
-        tick: the time for the `politics_tick` header, which is the same for a duplicate.
+        tick: the time for the `politics_tick` header. See `BeatAgenda.tick_of`.
         guard: see `Guard`.
     """
 

@@ -9,7 +9,7 @@ missed ticks are sent in order.
 import contextlib
 import sys
 from collections.abc import Iterator
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any
 
 _MODULE = "django_celery_beat.schedulers"
@@ -54,24 +54,50 @@ def saved_run(entry: Any) -> datetime:
     return _in_utc(entry.model.last_run_at or entry.last_run_at)  # disabling a row clears its last run
 
 
+def starting_tick(entry: Any) -> datetime | None:
+    """Return the first tick from a row's `start_time`, or None if it has no `start_time` or has run since then."""
+    start = entry.model.start_time
+    if start is None or saved_run(entry) >= _in_utc(start):
+        return None
+    if hasattr(entry.model, "due_start_time"):  # django-celery-beat 2.8 and later wait for a crontab's next tick
+        start = entry.model.due_start_time(UTC)
+    return _in_utc(start)
+
+
 def first_unsaved_tick(entry: Any) -> datetime:
     """Return the first tick after a row's saved run."""
+    start = starting_tick(entry)
+    if start is not None:
+        return start
     last = saved_run(entry)
-    start = entry.model.start_time
-    if start is not None and last < _in_utc(start):
-        return _in_utc(entry.model.due_start_time(UTC))
     local = last.astimezone(entry.schedule.tz)
     with clock_at(entry, local):
         tick: datetime = last + entry.schedule.remaining_estimate(local)
     return tick
 
 
+def is_due_again(entry: Any, tick: datetime, now: datetime) -> bool:
+    """Return whether a row would be due at `now` if it had been sent and saved at `tick`."""
+    if entry.model.one_off:
+        return False
+    with clock_at(entry, now):
+        is_due, _ = entry.schedule.is_due(_as_last_run(entry, tick))
+    return bool(is_due)
+
+
 def save_run(scheduler: Any, entry: Any, tick: datetime) -> Any:
     """Save `tick` as a row's last run, and return the updated entry."""
-    with clock_at(entry, tick):
+    with clock_at(entry, _as_last_run(entry, tick)):
         updated = scheduler.reserve(entry)
     scheduler.sync()
     return updated
+
+
+def _as_last_run(entry: Any, tick: datetime) -> datetime:
+    """Return the last run that makes a row yield its first tick after `tick`."""
+    if entry.model.solar_id is None:
+        return tick
+    return tick + timedelta(seconds=1)  # a search from the event itself may find it again, microseconds later
 
 
 @contextlib.contextmanager

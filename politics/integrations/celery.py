@@ -409,8 +409,6 @@ class LeaderScheduler(Scheduler):
         """Tell the wrapped scheduler that an entry was sent, and return the updated entry."""
         if not is_row(entry):
             return self._inner.reserve(entry)
-        if isinstance(entry.schedule, solar):
-            tick += timedelta(seconds=1)  # a search from the event itself may find it again, microseconds later
         return save_run(self._inner, entry, tick)
 
     def _politics_deliver(self, term: LeaseTerm, entry: Any, producer: Any) -> None:

@@ -22,8 +22,9 @@ from django.db import connection
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from politics.integrations.beat_agenda import BeatAgenda, to_instant
+from politics.integrations.beat_agenda import BeatAgenda, to_datetime, to_instant
 from politics.integrations.beat_record import Position, digest_of
+from politics.integrations.beat_rows import save_run
 from politics.integrations.celery import LeaderScheduler, last_run
 
 START = datetime(2026, 3, 15, 23, 45, 20, tzinfo=UTC)
@@ -158,6 +159,45 @@ def take_over_from_old_release(scheduler: Any) -> dict[str, str]:
     return ticks
 
 
+def send_late(scheduler: Any) -> dict[str, dict[str, str]]:
+    """Return each task's tick after 40 minutes of downtime, and when a successor has to send it again."""
+    with time_machine.travel(START, tick=False):
+        model("PeriodicTask").objects.all().delete()
+        now = timezone.now()
+        hourly = model("IntervalSchedule").objects.create(every=1, period="hours")
+        often = model("IntervalSchedule").objects.create(every=7, period="minutes")
+        tasks = {
+            "interval": {"interval": hourly, "last_run_at": now - 50 * MINUTE},
+            "starts later": {"interval": hourly, "start_time": now + timedelta(seconds=30.5)},
+            "overdue": {"interval": hourly, "last_run_at": now - 70 * MINUTE},
+            "several": {"interval": often, "last_run_at": now},
+            "runs once": {"interval": often, "last_run_at": now, "one_off": True},
+            "crontab": {"crontab": model("CrontabSchedule").objects.create(minute="55"), "last_run_at": now},
+            "clocked": {"clocked": model("ClockedSchedule").objects.create(clocked_time=now + MINUTE), "one_off": True},
+            "solar": {"solar": model("SolarSchedule").objects.get(event="sunset"), "last_run_at": now},
+        }
+        for name, fields in tasks.items():
+            model("PeriodicTask").objects.create(name=name, task=name, **fields)
+        app = Celery("shop")
+        app.conf.result_expires = None
+        late = to_instant(START + 40 * MINUTE)
+        rows = scheduler(app)
+        leader = BeatAgenda(rows, last_run, 60.0)
+        leader.learn(Position.first(to_instant(START)))
+        ticks: dict[str, dict[str, str]] = {"first": {}, "repeat": {}}
+        while len(ticks["first"]) < len(tasks):
+            entry = leader.next(late)
+            ticks["first"][entry.name] = leader.tick_of(entry).isoformat()
+            successor = BeatAgenda(scheduler(app), last_run, 60.0)
+            successor.learn(leader.position)
+            while (repeated := successor.next(late + 1_000_000)).name != entry.name:
+                successor.sent()
+            ticks["repeat"][entry.name] = successor.tick_of(repeated).isoformat()
+            leader.reserved(save_run(rows, entry, to_datetime(leader.position.at, UTC)))
+            leader.sent()
+    return ticks
+
+
 def main() -> None:
     is_aware = sys.argv[1] == "aware"
     settings.configure(
@@ -176,6 +216,7 @@ def main() -> None:
         "plain": simulate(lambda app: [plain(app)]),
         "ours": simulate(lambda app: [LeaderScheduler(app) for _ in range(5)], [drop_connection, tick_during_outage]),
         "upgrade": take_over_from_old_release(plain),
+        "late": send_late(plain),
     }
     print(json.dumps(results))
 

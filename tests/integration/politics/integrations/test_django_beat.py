@@ -22,3 +22,16 @@ def test_beats_that_take_turns_send_what_plain_beat_sends(times: str, tmp_path: 
     assert sent["ours"]["added clocked just now"] == [2]
     assert sent["ours"]["first solar"] == [20]
     assert sent["upgrade"] == {"overdue": "2026-03-15T22:10:00+00:00"}
+
+    late = sent["late"]["first"]
+    assert sent["late"]["repeat"] == late
+    assert late.pop("solar").startswith("2026-03-16T00:04:2")
+    assert late == {
+        "interval": "2026-03-15T23:55:20+00:00",
+        "starts later": "2026-03-15T23:45:50.500000+00:00",
+        "overdue": "2026-03-15T23:35:20+00:00",
+        "several": "2026-03-16T00:24:20+00:00",
+        "runs once": "2026-03-15T23:52:20+00:00",
+        "crontab": "2026-03-15T23:55:00+00:00",
+        "clocked": "2026-03-15T23:46:20+00:00",
+    }

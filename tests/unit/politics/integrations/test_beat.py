@@ -18,14 +18,14 @@ from zoneinfo import ZoneInfo
 import pytest
 from celery import Celery
 from celery.beat import Scheduler
-from celery.schedules import crontab, schedule, solar
+from celery.schedules import BaseSchedule, crontab, schedule, solar
 from celery.signals import before_task_publish
 from celery.utils.imports import load_extension_class_names
 
 from election import BadPolicy, Candidate, look
 from election.record import MAX_HOST_LENGTH, MAX_NAME_BYTES, MAX_NUMBER, MAX_RECORD_BYTES, Record, State
 from election.stores.memory import MemoryRegister
-from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime
+from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime, to_instant
 from politics.integrations.beat_record import Position, digest_of, last_of_interval
 from politics.integrations.celery import LeaderScheduler, last_run
 from tests.support.waiting import until
@@ -160,6 +160,71 @@ def test_ticks_older_than_catch_up_are_merged(caplog: pytest.LogCaptureFixture) 
     assert sorted(old) == ["a", "b"]
     assert "politics_catch_up" in caplog.text
     assert [age // SECOND for name, age in sent if name == "a" and age > -30 * SECOND] == [-20, -10, 0]
+
+
+def headers_at(beat: BeatAgenda, now: int) -> list[int]:
+    """Send all that is due at `now`, and return the `politics_tick` of each task."""
+    ticks = []
+    while not isinstance(entry := beat.next(now), float):
+        ticks.append(to_instant(beat.tick_of(entry)))
+        beat.sent()
+    return ticks
+
+
+@pytest.mark.parametrize(
+    ("when", "start"),
+    [
+        (86400, "2026-11-24T12:00:00.123456+01:00"),
+        (schedule(timedelta(days=1), relative=True), "2026-11-24T12:00:00+01:00"),
+        (crontab(minute="59", hour="23"), "2026-11-24T12:00:00+01:00"),
+        (crontab(minute="30", hour="2"), "2027-03-27T20:00:00+01:00"),
+        (crontab(minute="30", hour="2"), "2026-10-24T20:00:00+02:00"),
+        (crontab(minute="0", hour="6"), "2026-10-24T20:00:00+02:00"),
+        (solar("sunset", 52.5, 13.4), "2026-03-15T12:00:00+01:00"),
+    ],
+    ids=["interval", "relative", "crontab", "skipped hour", "repeated hour", "after a DST change", "solar"],
+)
+@pytest.mark.parametrize("minutes_late", [0, 2, 100, 600])
+def test_tick_that_is_sent_alone_has_its_scheduled_time(when, start, minutes_late):
+    entries = {"daily": when}
+    [(_, due)] = send_until(agenda(entries), at(start), at(start) + 86401 * SECOND)
+    beat = agenda(entries, Position.first(at(start)))
+    assert headers_at(beat, due + minutes_late * 60 * SECOND) == [due]
+
+
+@pytest.mark.parametrize("is_batch_recorded", [False, True])
+def test_repeat_of_a_late_tick_has_the_same_time(is_batch_recorded):
+    entries = {"hourly": 3600}
+    due = NOON + 3600 * SECOND
+    record = Position.first(NOON)
+    leader = agenda(entries, record)
+    assert to_instant(leader.tick_of(leader.next(due + 300 * SECOND))) == due
+    if is_batch_recorded:
+        record = leader.position
+    assert headers_at(agenda(entries, record), due + 900 * SECOND) == [due]
+
+
+@pytest.mark.parametrize("seconds_late", [60, 61, 3000])
+def test_task_for_several_ticks_has_the_end_of_their_batch(seconds_late):
+    now = NOON + (2 * 3600 + seconds_late) * SECOND
+    assert headers_at(agenda({"hourly": 3600}, Position.first(NOON)), now) == [now - 60 * SECOND]
+
+
+def test_recheck_of_a_custom_schedule_is_not_taken_for_its_tick():
+    class Polling(BaseSchedule):
+        def is_due(self, last_run_at):
+            has_fired = last_run_at < to_datetime(NOON + 100 * SECOND, UTC) <= self.now()
+            return has_fired, 5.0
+
+    now = NOON + 600 * SECOND
+    assert headers_at(agenda({"custom": Polling()}, Position.first(NOON)), now) == [now - 60 * SECOND]
+
+
+def test_late_entry_still_shows_its_previous_run():
+    beat = agenda({"hourly": 3600}, Position.first(NOON))
+    entry = beat.next(NOON + 4000 * SECOND)
+    beat.tick_of(entry)
+    assert to_instant(entry.last_run_at) == NOON
 
 
 @pytest.mark.parametrize("seed", range(4))
