@@ -1,6 +1,7 @@
 """When a task refuses a dataclass, the error names the annotation that is at fault."""
 
 import contextlib
+import functools
 import sys
 import types
 
@@ -97,6 +98,13 @@ def test_unrelated_annotation_is_not_blamed_for_a_missing_one(app, jobs):
         jobs.task(app.ship).later(app.Order(None), note=app.Parcel(1))
     with pytest.raises(BadJob, match="Annotate a parameter"):
         jobs.task(app.pack).later(app.Order(None), app.Parcel(app.Line(1)))
+
+
+def test_error_for_a_partial_asks_for_a_function_and_hides_its_arguments(app, jobs):
+    task = jobs.task(name="ship")(functools.partial(app.ship, note="secret"))
+    with pytest.raises(BadJob, match="Make the task a function") as caught:
+        task.later(app.Order(None))
+    assert "secret" not in str(caught.value)
 
 
 def test_worker_names_the_annotation_that_keeps_it_from_running_a_queued_job(app, jobs):
