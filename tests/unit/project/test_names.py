@@ -2,6 +2,7 @@
 
 import ast
 import importlib
+import importlib.metadata
 import inspect
 import json
 import os
@@ -132,13 +133,15 @@ def test_type_checkers_see_every_deprecated_name(lazy):
 
 
 HEAVY = ["discovery.beacon", "discovery.registry", "zeroconf", "rich", "typer", "platformdirs", "sqlite3"]
+# tenacity 8.2 imports asyncio itself.
+ASYNCIO = [] if importlib.metadata.version("tenacity").startswith("8.2.") else ["asyncio"]
 
 
 @pytest.mark.parametrize(
     ("code", "unwanted"),
     [
         ("import politics", ["election", "discovery", "logging", "tenacity", *HEAVY]),
-        ("from politics import TokenWorker; import election", ["discovery", "asyncio", *HEAVY]),
+        ("from politics import TokenWorker; import election", ["discovery", *ASYNCIO, *HEAVY]),
         ("import politics.pytest_plugin", ["politics.testing", "politics.worker", "election", "discovery", *HEAVY]),
         ("import discovery, discovery.signals, discovery.errors", ["discovery.tuples", "discovery.remote", *HEAVY]),
         (
