@@ -33,6 +33,7 @@ class StreamingTable(AssignmentTable):
         attempts: attempts before an item is dead-lettered.
         local_items: the items in doubt that were held in the previous feeder's process.
         local_timeout: seconds until those are reassigned if unclaimed.
+        lost: see `FeedState.lost`. An unclaimed item is then no sign of a crash.
     """
 
     more = True
@@ -50,6 +51,7 @@ class StreamingTable(AssignmentTable):
         attempts: int = DEFAULT_ATTEMPTS,
         local_items: Iterable[int] = (),
         local_timeout: float = 0.0,
+        lost: bool = False,
     ) -> None:
         super().__init__(progress, size=size, fence=fence, timeout=timeout, now=now)
         self.failed_items = {history.number: history for history in failed_items}
@@ -66,6 +68,7 @@ class StreamingTable(AssignmentTable):
         # For `expire`: what the previous feeder's own process held, and when to stop waiting for it.
         self._local_items = {*local_items}
         self._local_deadline = now + local_timeout
+        self._lost = lost
 
         # For `_may_try`: when each newly started loop first joined, and when each item last failed.
         self._loop_started_at = dict[str, float]()
@@ -133,6 +136,11 @@ class StreamingTable(AssignmentTable):
         held.update(self._in_doubt)
         return held.issubset(self._requeued)
 
+    @property
+    def requeued_count(self) -> int:
+        """The number of dead letters that are being retried."""
+        return len(self._requeued)
+
     def renumber(self) -> dict[int, ItemAttempts] | None:
         """Retire the numbers of all unfinished items, which will be read again under new ones.
 
@@ -150,6 +158,25 @@ class StreamingTable(AssignmentTable):
         self._done = 0
         self.size = self._mark
         return {number: self.failed_items.pop(number) for number in left if number in self.failed_items}
+
+    def reserve_newest(self) -> None:
+        """Reserve the item that `grow` has just added, until `carry_over` or `pass_over`.
+
+        Only an assigned item can be reserved or done. So this frees the unassigned items before it.
+        """
+        newest = self.size - 1
+        self._free |= dict.fromkeys(range(self._assigned, newest), Availability(-math.inf))
+        self._free[newest] = RESERVED
+        self._assigned = self.size
+
+    def carry_over(self, history: ItemAttempts, old_number: int, now: float) -> None:
+        """Schedule the retry of a reserved item that has failed under `old_number`. That is no new failure."""
+        self.settle(history, now)
+        self._failed_at[history.number] = self._failed_at[old_number]
+
+    def pass_over(self, number: int) -> None:
+        """Count a reserved item as done, because it is a dead letter under another number."""
+        self._finish(number)
 
     def note_new_loop(self, consumer: str, now: float) -> None:
         """Record that a loop has just started, as opposed to one that has come over from the previous feeder."""
@@ -201,13 +228,16 @@ class StreamingTable(AssignmentTable):
         """Release unclaimed items. Workers process items in order, so the first one is suspected of a crash."""
         numbers = [*numbers]
         super()._end_doubt(numbers, now)
-        self._suspect([number for number in numbers if number in self._free], "", blame_first=True)
+        if not self._lost:
+            self._suspect([number for number in numbers if number in self._free], "", blame_first=True)
 
     def with_failure(
         self, number: int, consumer: str, who: str, error: str, position: object, skip: int = 0
     ) -> ItemAttempts:
         """Return a reserved item's history with one more failure. `settle` applies it."""
         before = self.failed_items.get(number, ItemAttempts(number, position, skip=skip))
+        if position is not None and not skip:  # a stored history may be older than a lost record, or have a `skip`
+            before = replace(before, position=position, skip=0)
         attempts = before.attempts + 1
         state = before.state
         if attempts >= self._attempts and self.dead_letters < MAX_DEAD_LETTERS and self._is_item_at_fault(number):

@@ -22,10 +22,10 @@ from election.rules import View
 from politics import feed
 from politics.sharing.assignment_table import FIRST_RETRY_SECONDS, ItemOutcome, first_fence, next_batch_size
 from politics.sharing.coordinator import Endpoint
-from politics.sharing.feeds.attempts import ItemAttempts
+from politics.sharing.feeds.attempts import AttemptState, ItemAttempts
 from politics.sharing.feeds.coordinator import MAX_POSITION_BYTES, MAX_REASON_CHARS, FeedCoordinator
 from politics.sharing.feeds.failure_store import FailureStore
-from politics.sharing.feeds.iterables import as_source
+from politics.sharing.feeds.iterables import FunctionSource, as_source
 from politics.sharing.feeds.position import CheckedPosition
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.feeds.streaming_table import StreamingTable
@@ -335,7 +335,133 @@ def test_failure_history_survives_renumbering() -> None:
         while len(given) < 2:
             given += [each.data for each in feeder.exchange("a", [], 1) or ()]
         assert given == ["4", "5"]
-        assert [*feeder._table.failed_items] == [0]
+    (history,) = FailureStore(open_register("memory://bad"), "numbers").read()
+    assert (history.number, history.attempts, history.state) == (5, 2, AttemptState.RETRYING)
+
+
+def positions_in(source: Any) -> list[Any]:
+    """Return the position before each item, and after the last."""
+    source = as_source(source)
+    start = source.start
+    return [start, *(each[1] for each in source.begin(start) if each)]
+
+
+def drain(feeder: FeedCoordinator, consumer: str = "a") -> list[Any]:
+    """Finish every item of the feed, and return them."""
+    given = []
+    assignments = feeder.exchange(consumer, [], 1)
+    while assignments:
+        given += [json.loads(each.data) for each in assignments]
+        assignments = feeder.exchange(consumer, [(each.number, each.fence, "done", None) for each in assignments], 1)
+    return given
+
+
+def save_failures(store: str, *histories: ItemAttempts) -> FailureStore:
+    failures = FailureStore(open_register(store), "numbers")
+    for history in histories:
+        failures.save(history)
+    return failures
+
+
+def dead_letter(number: int, position: Any, skip: int = 0) -> ItemAttempts:
+    return ItemAttempts(number, position, 1, "ValueError", "a:1", "gone", AttemptState.DEAD_LETTERED, skip=skip)
+
+
+def test_dead_letters_that_a_changed_source_still_lists_are_not_fed_again() -> None:
+    positions = positions_in(lambda: range(8))
+    failures = save_failures("memory://aside", dead_letter(0, positions[0]), dead_letter(4, positions[4]))
+    state = stored(FeedState(Progress(2, 6, 0b1110, free=(2,)), positions[2], newest=positions[8]))
+    left = [0, 2, 4, 6, 7]
+    with coordinator(lambda: [*left], state=state, store="memory://aside") as feeder:
+        assert drain(feeder) == [2, 6, 7]
+        state = replace(stored(feeder.state()), complete=False, source_ended=True, retry_request="again")
+    assert [history.number for history in failures.read()] == [0, 4]
+    with coordinator(lambda: [0, 4], state=state, store="memory://aside") as feeder:
+        assert sorted(drain(feeder)) == [0, 4]
+
+
+def test_renumbered_item_is_retried_by_a_new_loop_even_without_its_history() -> None:
+    positions = positions_in(lambda: range(4))
+    save_failures("memory://carried", ItemAttempts(0, positions[0], attempts=1, consumer="gone"))
+    state = stored(FeedState(Progress(0, 2, 0b10, free=(0,)), positions[0], newest=positions[4]))
+    has_joined = threading.Event()
+
+    def listing() -> list[int]:
+        has_joined.wait()
+        return [0, 2, 3]
+
+    with coordinator(listing, state=state, store="memory://carried") as feeder:
+        feeder.join("new", "new:1", -1, {})
+        has_joined.set()
+        until(lambda: feeder.status()["items"])
+        state = stored(feeder.state())
+        assert feeder._table._may_try("new", feeder._table.failed_items[2])
+    with coordinator(listing, state=state, store="memory://emptied") as feeder:
+        assert drain(feeder) == [0, 2, 3]
+
+
+def test_requeued_item_that_is_removed_between_two_reads_makes_the_feed_skip_nothing() -> None:
+    positions = positions_in(lambda: range(6))
+    save_failures("memory://race", dead_letter(0, positions[0]))
+    state = FeedState(Progress(2, 4, 0b10, free=(2,)), positions[2], retry_request="again", newest=positions[6])
+    left = [0, 2, 4, 5]
+
+    class Directory(FunctionSource):
+        def begin(self, position: Any) -> Any:
+            left.remove(0)  # a worker has just finished it
+            return super().begin(position)
+
+    with coordinator(Directory(lambda: [*left], "numbers"), state=state, store="memory://race") as feeder:
+        assert sorted(drain(feeder)) == [0, 2, 4, 5]
+
+
+def test_item_that_is_dead_lettered_before_it_is_reread_is_found_after_the_source_has_shrunk() -> None:
+    positions = positions_in(lambda: range(5))
+    has_failed = threading.Event()
+
+    def listing() -> list[int]:
+        has_failed.wait()
+        return [1, 2, 3, 4]
+
+    state = stored(FeedState(Progress(1, 3, free=(1,)), positions[1], newest=positions[5]))
+    with coordinator(listing, state=state, attempts=1, store="memory://early") as feeder:
+        feeder.join("b", "b:1", 0, {2: 7}, 2)
+        feeder.exchange("b", [(2, 7, "failed", "KeyError")], 0, 2)
+        has_failed.set()
+        assert drain(feeder) == [1, 3, 4]
+        state = replace(stored(feeder.state()), complete=False, source_ended=True, retry_request="again")
+    with coordinator(lambda: [2], state=state, store="memory://early") as feeder:
+        assert feeder.exchange("a", [], 1)[0].data == "2"
+
+
+def test_dead_letter_without_a_checksum_is_fed_again_and_not_listed_twice() -> None:
+    positions = positions_in(lambda: range(4))
+    failures = save_failures("memory://unknown", dead_letter(2, positions[0], skip=2))
+    state = stored(FeedState(Progress(0, 3, 0b110, free=(0,)), positions[0], newest=positions[4]))
+    with coordinator(lambda: [0, 2, 3], state=state, store="memory://unknown") as feeder:
+        assert drain(feeder) == [0, 2, 3]
+    assert not failures.read()
+
+
+def test_feeder_restores_the_progress_and_the_dead_letters_that_the_store_has_lost() -> None:
+    with coordinator(range(3), attempts=1, store="memory://before") as feeder:
+        (first,) = feeder.exchange("a", [], 1)
+        feeder.exchange("a", [(first.number, first.fence, "failed", "KeyError")], 0)
+        assert drain(feeder) == [1, 2]
+    remembered = feeder.state_to_remember()
+    assert remembered.complete is False
+    assert remembered.is_ahead_of(stored(remembered))
+    with coordinator(range(3), state=remembered.after_loss(), store="memory://after") as feeder:
+        assert until(lambda: feeder.state().complete) is True
+    (history,) = FailureStore(open_register("memory://after"), "numbers").read()
+    assert (history.number, history.state) == (0, AttemptState.DEAD_LETTERED)
+
+
+def test_unclaimed_item_is_not_suspected_of_a_crash_after_a_loss() -> None:
+    table = StreamingTable(Progress(0, 1), size=1, fence=first_fence(2), timeout=TIMEOUT, now=0.0, lost=True)
+    table.join("a", "a:1", {}, TIMEOUT)
+    assert [each.number for each in table.assign("a", 1, TIMEOUT)] == [0]
+    assert not table.crashes
 
 
 def test_source_may_omit_finished_items_and_add_new_ones() -> None:

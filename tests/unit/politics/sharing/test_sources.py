@@ -361,6 +361,42 @@ def test_failed_item_is_found_by_position_if_it_looks_different() -> None:
     assert source.found_again(position, 0, newest) == (2, "10:05")
 
 
+@pytest.mark.parametrize("kind", [list, iter])
+@pytest.mark.parametrize("finished_by_each_feeder", [(6, 0, 0), (5, 0, 1), (2, 3, 0, 2), (1, 1, 1, 1)])
+def test_function_that_shrinks_resumes_through_any_number_of_feeders(kind: Any, finished_by_each_feeder: Any) -> None:
+    files = [*"abcdefghij"]
+    position, newest = as_source(files).start, None
+    for count in (*finished_by_each_feeder, 0):
+        found = [each for each in as_source(lambda: kind([*files])).resumed(position, newest) if each]
+        assert [name for name, _ in found] == files
+        position = found[count - 1][1] if count else position
+        newest = found[-1][1]
+        del files[:count]
+
+
+@pytest.mark.parametrize("done", [5, 6])
+def test_positions_that_were_counted_in_different_lists_restart_the_feed(done: int) -> None:
+    files = [*"abcdefghij"]
+    position = [each[1] for each in as_source(files).begin(None) if each][done - 1]
+    newest = [each[1] for each in as_source(files[done:]).begin(None) if each][-1]
+    with pytest.raises(SourceChanged) as changed:
+        next(as_source(lambda: files[done:]).resumed(position, newest))
+    assert changed.value.position == 0
+
+
+@pytest.mark.parametrize("is_function", [False, True])
+def test_failed_item_is_found_although_a_later_feeder_counted_in_a_shorter_list(is_function: bool) -> None:
+    before_c = [each[1] for each in as_source([*"abcdef"]).begin(None) if each][1]
+    left = [*"cef"]
+    newest = [each[1] for each in as_source(left).begin(None) if each][-1]
+    assert as_source((lambda: left) if is_function else left).found_again(before_c, 0, newest) == "c"
+
+
+def test_repaired_item_is_found_by_position() -> None:
+    position, newest = interrupted(lambda: [*"abcdefgh"])
+    assert as_source(lambda: [*"abCdefgh"]).found_again(position, 0, newest) == "C"
+
+
 def test_query_may_omit_finished_rows(shop: Path) -> None:
     source = rows(lambda: sqlite3.connect(shop), QUERY)
     found = [each for each in source.begin(source.start) if each]
