@@ -1,0 +1,56 @@
+"""A feed processes every item, whatever routine events follow each other. See `feed_ledger`."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.simulation.feed_ledger.hosts import play
+from tests.simulation.feed_ledger.judge import describe, judge
+from tests.simulation.feed_ledger.story import SOURCES, Attempt, Plan, Story, plan_for
+from tests.simulation.ledger.plans import Step
+
+QUICK_SEEDS = range(len(SOURCES))
+NIGHTLY_SEEDS = range(len(SOURCES), 200)
+ONE_HOST = Plan("directory", roles=("both",), durations=(1.0,) * 10, steps=())
+
+
+def play_and_judge(plan):
+    """Return the items that were done, in order."""
+    story = play(plan)
+    assert not judge(story), describe(story)
+    return [attempt.item for attempt in story.ledger if attempt.outcome == "done"]
+
+
+@pytest.mark.parametrize("seed", [*QUICK_SEEDS, *(pytest.param(n, marks=pytest.mark.nightly) for n in NIGHTLY_SEEDS)])
+def test_promises_are_kept(seed):
+    assert play_and_judge(plan_for(seed))
+
+
+def test_directory_survives_two_restarts_during_one_item():
+    steps = (Step("restart_all", 6), Step("restart_all", 0.5))
+    assert play_and_judge(replace(ONE_HOST, steps=steps)) == [*range(10)]
+
+
+def test_retry_delivers_the_dead_letters_of_a_restarted_directory_feed():
+    plan = replace(ONE_HOST, steps=(Step("restart_all", 6),), bad_items=frozenset({0, 4, 9}))
+    assert play_and_judge(plan)[-3:] == [0, 4, 9]
+
+
+def test_only_feeder_outlives_the_stores_data():
+    plan = replace(ONE_HOST, source="list", steps=(Step("long_outage", 6),), bad_items=frozenset({1}))
+    assert sorted(play_and_judge(plan)) == [*range(10)]
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "keyword"),
+    [
+        ([], "skipped"),
+        (["failed"], "neither"),
+        (["done", "done"], "ran again"),
+        (["failed", "failed", "done"], "failures"),
+    ],
+)
+def test_judge_finds_a_broken_promise(outcomes, keyword):
+    ledger = [Attempt(0, 1, start, start + 0.5, outcome) for start, outcome in enumerate(outcomes)]
+    (fault,) = judge(Story(ONE_HOST, item_count=1, ledger=ledger))
+    assert keyword in fault
