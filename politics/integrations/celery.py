@@ -146,7 +146,8 @@ class LeaderScheduler(Scheduler):
 
     The lease record tracks what has been sent, so the next leader resumes there and no tick is skipped. Only the tick
     in flight when a leader dies or loses its lease may be sent twice. Tasks can detect that by their `politics_tick`
-    header. The constructor does no I/O, and the process that calls `tick` is the candidate.
+    header, unless one task stands for several missed ticks. The constructor does no I/O, and the process that calls
+    `tick` is the candidate.
 
     The record is written after each send. Writing it before would cost as much, and would either lose a tick on a crash
     or repeat one on every handover.
