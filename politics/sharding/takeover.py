@@ -4,7 +4,7 @@ An owner may release a dead worker's shard before it has started the job, for ex
 Its record then passes the flag on. See "A shard's job learns of a dead owner" in `docs/proof.md`.
 """
 
-from election import LeasePolicy
+from election.lease import LeasePolicy
 from election.record import State
 from election.rules import View
 from politics.worker.slots import may_be_lost
