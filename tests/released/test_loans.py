@@ -1,5 +1,6 @@
 """Loans between processes of the last release and of the current one."""
 
+import json
 import secrets
 import sys
 
@@ -7,8 +8,9 @@ import pytest
 
 from discovery import Registry
 from discovery.errors import ServiceOnLoan
-from tests.released import RELEASED
-from tests.support.processes import running
+from tests.hosts.network import inside
+from tests.released import RELEASED, packages_of
+from tests.support.processes import ROOT, running
 from tests.support.waiting import DEADLINE, until
 
 OLD_PEER = """
@@ -40,3 +42,16 @@ def test_old_and_new_processes_share_one_pool(versions):
             one, two, three = (registry.borrow(url, timeout=DEADLINE) for _ in range(3))
             with one as first, two as second, three as third:
                 assert sorted([first, second, third]) == ["adb://a", "adb://b", "adb://old"]
+
+
+@pytest.mark.parametrize(("old", "new"), [("before", "after"), ("after", "before"), ("never", "never")])
+def test_upgraded_owner_honors_a_loan_and_accepts_its_return(old, new):
+    """1.9.0 names a record by whether its host got an address before the owner started."""
+    results = inside("tests.hosts.restarted_owner", str(packages_of("1.9.0")), old, str(ROOT), new)
+    assert json.loads(results) == {"honored": True, "returned": True}
+
+
+@pytest.mark.parametrize(("new", "old"), [("after", "before"), ("never", "never")])
+def test_rolled_back_owner_honors_a_loan_and_accepts_its_return(new, old):
+    results = inside("tests.hosts.restarted_owner", str(ROOT), new, str(packages_of("1.9.0")), old)
+    assert json.loads(results) == {"honored": True, "returned": True}

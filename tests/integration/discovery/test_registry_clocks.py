@@ -1,4 +1,4 @@
-"""Services whose provider has a wrong wall clock."""
+"""Services whose provider has a wrong wall clock, and signatures, which age."""
 
 import secrets
 import sys
@@ -13,6 +13,7 @@ from discovery import Registry
 from discovery.board.writer import BoardWriter
 from discovery.errors import ServiceNotFound, ServiceOnLoan
 from discovery.http import Transport
+from discovery.registry import offer
 from election.stores.memory import MemoryRegister
 from tests.support.processes import free_port, running
 from tests.support.waiting import DEADLINE, until
@@ -133,3 +134,24 @@ def test_client_checks_signatures_again_once_its_clock_is_set(start_signed, cloc
     until(lambda: has_rejected(client))
     set_clock()
     assert client.lookup(url, timeout=DEADLINE) == URL
+
+
+def test_new_signature_reaches_clients_but_is_no_change(start_signed, monkeypatch):
+    monkeypatch.setattr("discovery.registry.provider.publisher.SIGNATURE_REFRESH_SECONDS", 0.2)
+    signatures = set()
+
+    def note_signature(name, properties, *arguments):
+        signatures.add(properties["mac"])
+        verify(name, properties, *arguments)
+
+    verify = offer._verify
+    provider = start_signed(heartbeat=60)
+    url = provider.register("Api", url=URL)
+    client = start_signed(heartbeat=59)
+    client.lookup(url, timeout=DEADLINE)
+    watches = [registry.watch((provider.app, None, None, None)) for registry in (provider, client)]
+    monkeypatch.setattr(offer, "_verify", note_signature)
+    until(lambda: len(signatures) >= 3)
+    provider.unregister("Api")
+    for watch in watches:
+        assert [watch.get(DEADLINE).kind for _ in range(2)] == ["added", "removed"]

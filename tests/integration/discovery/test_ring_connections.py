@@ -1,5 +1,8 @@
 """A ring's client whose connection breaks or is canceled, while the ring itself lives on."""
 
+import os
+import signal
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -9,6 +12,8 @@ from discovery.errors import ConnectionLost, RequestCanceled
 from discovery.remote import Address, Client, Server
 from discovery.rings import Registration, RingFinger, RingServer, registration
 from discovery.rings.space import RemoteSpace
+from tests.support.forks import in_fork
+from tests.support.processes import python
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, until
 
@@ -66,6 +71,73 @@ def test_cancel_before_the_confirmation_puts_the_tuple_back(server, finger):
     with pytest.raises(RequestCanceled):
         request.confirm()
     assert server.space.read(JOB, DEADLINE) == JOB
+
+
+FORKING_WORKER = """
+import multiprocessing, os, sys, threading
+from concurrent.futures import ProcessPoolExecutor
+from discovery import RingFinger
+
+def work(job):
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        print("child", pool.submit(os.getpid).result(), flush=True)
+        threading.Event().wait()
+
+ring = RingFinger([sys.argv[1]]).lookup_ring_any(60)
+if sys.argv[2] == "move":
+    ring.move(work, ("job", None))
+else:
+    with getattr(ring, sys.argv[2])(("job", None)) as job:
+        work(job)
+"""
+
+
+@pytest.mark.parametrize("method", ["taking", "taking_all", "move"])
+def test_tuple_of_a_killed_worker_returns_although_its_forked_child_lives(server, method):
+    server.space.write(JOB)
+    with python(FORKING_WORKER, f"{HOST}:{server.port}", method) as worker:
+        child = int(worker.line("child ").split()[1])
+        try:
+            assert server.space.read_all(JOB) == []
+            worker.kill()
+            assert server.space.read(JOB, DEADLINE) == JOB
+        finally:
+            os.kill(child, signal.SIGKILL)
+
+
+@pytest.fixture
+def ring(server):
+    with Client() as client:
+        yield RemoteSpace(client, Address("ring", HOST, server.port))
+
+
+def test_fork_inside_a_block_leaves_the_take_to_the_parent(server, ring):
+    server.space.write(JOB)
+    with ring.taking(JOB):
+        assert in_fork(lambda: ring.read_all(JOB) == [])
+    assert len(server.space) == 0
+
+
+def test_child_confirms_a_bare_take_on_the_connection_of_a_finished_block(server, ring):
+    server.space.write_all([JOB, JOB])
+    finished = ring.taking(JOB)
+    with finished:
+        pass
+    handed_over = ring.taking(JOB)
+    assert handed_over._call._connection is finished._call._connection
+    assert handed_over.result() == JOB
+    assert in_fork(lambda: handed_over.confirm() is None)
+    handed_over.cancel()
+    assert len(server.space) == 0
+
+
+def test_fork_hook_does_not_keep_a_finished_take_alive(server, ring):
+    server.space.write(JOB)
+    request = ring.taking(JOB)
+    with request:
+        call = weakref.ref(request._call)
+    del request
+    assert call() is None
 
 
 def test_registration_replaces_its_tuple_after_a_broken_connection(server, relay, finger):

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from discovery.signals import SignalQueue
+from discovery.signals import SignalQueue, StopRequest
 from tests.support.waiting import DEADLINE
 
 
@@ -92,3 +92,21 @@ def test_forked_child_gets_the_previous_handlers() -> None:
     finally:
         signal.signal(signal.SIGUSR1, before)
     assert os.waitstatus_to_exitcode(status) == -signal.SIGUSR1
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "seconds", "is_duplicate"),
+    [
+        (signal.SIGTERM, signal.SIGTERM, 0.9, True),
+        (signal.SIGTERM, signal.SIGTERM, 1.1, False),
+        (signal.SIGINT, signal.SIGINT, 0.0, False),
+        (signal.SIGINT, signal.SIGTERM, 0.0, False),
+        (signal.SIGTERM, signal.SIGINT, 0.0, False),
+        (None, signal.SIGTERM, 0.0, False),
+    ],
+)
+def test_same_signal_within_a_second_is_a_duplicate_except_ctrl_c(monkeypatch, first, second, seconds, is_duplicate):
+    monkeypatch.setattr("discovery.signals.uptime", lambda: 0.0)
+    request = StopRequest(first)
+    monkeypatch.setattr("discovery.signals.uptime", lambda: seconds)
+    assert request.is_duplicate(second) is is_duplicate
