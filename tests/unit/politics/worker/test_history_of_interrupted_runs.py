@@ -3,7 +3,7 @@
 import pytest
 
 from election import StoreUnavailable
-from politics import Scheduler, TokenWorker, run_history
+from politics import Group, Scheduler, TokenWorker, run_history
 
 NAME = "shop/bill"
 SCHEDULE = "2 0 * * *"
@@ -111,11 +111,9 @@ def test_tick_is_listed_after_the_store_has_only_refused_writes(deployment, fake
 def test_run_is_listed_once_if_a_standby_takes_over_after_a_restart(deployment, fake_clock, fake_store, event, outcome):
     if outcome == "done":
         deployment.work = lambda _term: fake_clock.advance(20)
-    earlier = deployment.start()  # so that the snapshot has another fencing token than the run
-    fake_clock.advance(TICK_SECONDS - 30)
-    earlier.stop()
-    snapshot = dict(fake_store.cells)
     leader = deployment.start()
+    fake_clock.advance(TICK_SECONDS - 30)
+    snapshot = dict(fake_store.cells)
     fake_clock.advance(35)
     deployment.start()
     fake_clock.advance(1)
@@ -129,6 +127,34 @@ def test_run_is_listed_once_if_a_standby_takes_over_after_a_restart(deployment, 
     fake_store.heal()
     fake_clock.advance(RECOVERY_SECONDS)
     assert deployment.outcomes() == [outcome]
+
+
+def test_backfill_that_dies_with_the_stores_host_is_listed(deployment, fake_clock, fake_store):
+    leader = deployment.start()
+    fake_clock.advance(TICK_SECONDS - 30.123)
+    Group(NAME).trigger(fake_clock.date.replace(year=2029))
+    fake_clock.advance(5)
+    fake_clock.pause(leader)
+    restart_with_data(fake_store)
+    deployment.start()
+    fake_clock.advance(15)
+    assert deployment.outcomes() == ["interrupted"]
+
+
+def test_finished_run_in_an_old_snapshot_is_not_listed_as_interrupted(deployment, fake_clock, fake_store):
+    deployment.work = lambda _term: fake_clock.advance(20)
+    leader = deployment.start_and_wait_for_the_run()
+    snapshot = dict(fake_store.cells)
+    fake_clock.advance(20)
+    Group(NAME).trigger()
+    fake_clock.advance(2)
+    deployment.start()
+    fake_clock.advance(2)
+    fake_clock.pause(leader)
+    fake_store.restore(snapshot)
+    fake_clock.advance(RECOVERY_SECONDS)
+    finished, _interrupted = deployment.terms
+    assert finished.tick not in [run.tick for run in run_history(NAME) if run.outcome == "interrupted"]
 
 
 def test_tick_that_was_listed_before_a_restart_is_not_listed_again(deployment, fake_clock, fake_store):
