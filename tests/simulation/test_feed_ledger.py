@@ -10,7 +10,7 @@ from tests.simulation.feed_ledger.story import SOURCES, Attempt, Plan, Story, pl
 from tests.simulation.ledger.plans import Step
 
 QUICK_SEEDS = range(len(SOURCES))
-NIGHTLY_SEEDS = range(len(SOURCES), 200)
+NIGHTLY_SEEDS = range(len(SOURCES), 250)
 ONE_HOST = Plan("directory", roles=("both",), durations=(1.0,) * 10, steps=())
 
 
@@ -36,8 +36,9 @@ def test_retry_delivers_the_dead_letters_of_a_restarted_directory_feed():
     assert play_and_judge(plan)[-3:] == [0, 4, 9]
 
 
-def test_only_feeder_outlives_the_stores_data():
-    plan = replace(ONE_HOST, source="list", steps=(Step("long_outage", 6),), bad_items=frozenset({1}))
+@pytest.mark.parametrize("outage", ["short_outage", "long_outage"])
+def test_only_feeder_outlives_the_stores_data(outage):
+    plan = replace(ONE_HOST, source="list", steps=(Step(outage, 6),), bad_items=frozenset({1}))
     assert sorted(play_and_judge(plan)) == [*range(10)]
 
 

@@ -44,6 +44,8 @@ class FailureStore:
         self._register = register
         self._feed = feed
         self._indexes = dict[int, int]()  # item number -> record index
+        self._notes = dict[int, dict[str, Any]]()  # record index -> what the record should hold
+        self._unwritten = set[int]()  # the indexes of the records that may not hold it yet
         self._lock = threading.Lock()
 
     def read(self) -> list[ItemAttempts]:
@@ -56,6 +58,7 @@ class FailureStore:
             if record:
                 missing = 0
                 history = decode_attempts(record.note)
+                self._notes[index] = history.encode() if history else {}
                 if history:
                     found[history.number] = history
                     self._indexes[history.number] = index
@@ -70,15 +73,38 @@ class FailureStore:
             taken = self._indexes.values()
             free = next(index for index in itertools.count() if index not in taken)
             index = self._indexes.setdefault(history.number, free)
+            self._notes[index] = history.encode()
+            self._unwritten.add(index)
         warn_of_enum_names(self._feed)
-        self._write(index, history.encode())
+        self.flush()
 
     def clear(self, number: int) -> None:
         """Delete the history of an item that has succeeded."""
-        index = self._indexes.get(number)
-        if index is not None:
-            self._write(index, {})
-            del self._indexes[number]
+        with self._lock:
+            index = self._indexes.pop(number, None)
+            if index is None:
+                return
+            self._notes[index] = {}
+            self._unwritten.add(index)
+        self.flush()
+
+    def flush(self) -> None:
+        """Write the records that an outage has held up, or all of them if the store has lost its data.
+
+        Otherwise `read` would stop at the gap, and miss even the items that fail later.
+        """
+        with self._lock:
+            first_written = min(self._notes.keys() - self._unwritten, default=None)
+        is_lost = first_written is not None and self._read_record(first_written) is None
+        with self._lock:
+            if is_lost:
+                self._unwritten.update(self._notes)
+            indexes = sorted(self._unwritten)
+        for index in indexes:
+            note = self._write(index)
+            with self._lock:
+                if self._notes[index] is note:  # or another thread has changed it meanwhile
+                    self._unwritten.discard(index)
 
     def _read_record(self, index: int) -> Record | None:
         name = failure_record_name(self._feed, index)
@@ -87,16 +113,18 @@ class FailureStore:
         except (BadRecord, BadPolicy):
             return None
 
-    def _write(self, index: int, note: dict[str, Any]) -> None:
+    def _write(self, index: int) -> dict[str, Any]:
+        """Write a record's latest note, and return that note."""
         name = failure_record_name(self._feed, index)
         register = self._register.shard(name)
         cell = LeaseCell(register, name)
 
-        def write() -> tuple[bool, None]:
+        def write() -> tuple[bool, dict[str, Any]]:
             found = register.read(name)
             version = found.version if found else None
+            note = self._notes[index]  # after the read, so that the swap cannot replace a newer note
             record = cell.record(0, State.VACANT, ttl=0.001, note=note, before=None, over=version)
             is_written = cell.swap(record, version) is not None
-            return is_written, None
+            return is_written, note
 
-        retry_until_settled(write, None)
+        return retry_until_settled(write, None)

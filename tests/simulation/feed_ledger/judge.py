@@ -73,7 +73,8 @@ def _may_get_extra_attempt(story: Story, failures: list[Attempt], later: Attempt
         last.end < event.end and event.start < later.start for event in story.events
     ):
         return True  # a failover can give a dead-lettered row one more attempt
-    if story.plan.attempts == 1:
+    is_requeued = any(event.kind == "retry" and event.start < later.start for event in story.events)
+    if story.plan.attempts == 1 and not is_requeued:
         return False
     # A feeder assumes an outage until it has seen another item succeed after this one's failure.
     handovers = [event.end + HANDOVER_SECONDS for event in story.events if event.start < last.end]

@@ -10,8 +10,9 @@ from dataclasses import replace
 
 import pytest
 
-from election import open_register
+from election import StoreUnavailable, open_register
 from election.record import MAX_RECORD_BYTES
+from election.testing import FakeClock, FaultyStore
 from politics.sharing.assignment_table import FIRST_RETRY_SECONDS, ItemOutcome, first_fence
 from politics.sharing.feeds.attempts import (
     MAX_ERROR_BYTES,
@@ -139,6 +140,33 @@ def test_largest_failure_history_fits_a_record_and_malformed_ones_are_ignored() 
     assert failure_store.read() == []
     assert decode_attempts({**history.encode(), "state": "lost"}) is decode_attempts({}) is None
     assert failure_record_name("letters", 0) == "letters/failed item 0"
+
+
+def test_failure_records_are_written_again_after_the_store_has_lost_them() -> None:
+    store = FaultyStore(FakeClock())
+    failures = FailureStore(store.link(), "orders")
+    for number in range(5):
+        failures.save(ItemAttempts(number))
+    failures.clear(1)
+    failures.clear(2)
+    store.restart()
+    failures.save(ItemAttempts(4, attempts=2))
+    assert FailureStore(store.link(), "orders").read() == [
+        ItemAttempts(0),
+        ItemAttempts(3),
+        ItemAttempts(4, attempts=2),
+    ]
+
+
+def test_failure_during_an_outage_is_written_afterwards() -> None:
+    link = FaultyStore(FakeClock()).link()
+    failures = FailureStore(link, "orders")
+    link.cut = True
+    with pytest.raises(StoreUnavailable):
+        failures.save(ItemAttempts(7))
+    link.cut = False
+    failures.flush()
+    assert FailureStore(link, "orders").read() == [ItemAttempts(7)]
 
 
 def test_error_is_described_in_one_line_with_its_cause() -> None:
