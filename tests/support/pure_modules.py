@@ -79,6 +79,7 @@ PURE = {
         "politics/sharding/balance.py",
         "politics/sharding/crashes.py",
         "politics/sharding/ownership.py",
+        "politics/sharding/takeover.py",
         "politics/sharing/assignment_table.py",
         "politics/sharing/feeds/attempts.py",
         "politics/sharing/feeds/position.py",

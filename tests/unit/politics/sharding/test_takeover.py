@@ -1,5 +1,7 @@
 """`term.takeover` reaches `perform`, even if an owner in between releases the shard, and then ends."""
 
+import asyncio
+
 import pytest
 
 from politics import ShardWorker
@@ -133,3 +135,45 @@ def test_failure_alone_does_not_set_the_flag(deployment):
     deployment.replace(job=fail)
     deployment.replace()
     assert deployment.flags == [True, False, False]
+
+
+class AsyncIndexer(ShardWorker):
+    """The first call of its job blocks the event loop, so that the other shard's call has to wait."""
+
+    group = "index"
+    shards = 2
+
+    def __init__(self, calls, clock):
+        super().__init__()
+        self.calls = calls
+        self.clock = clock
+
+    def on_assigned(self, shard, term):
+        self.clock.advance(shard)
+
+    async def perform(self, shard, term):
+        self.calls.append((shard, term.takeover))
+        if shard == 0:
+            self.clock.advance(5)
+        await asyncio.Event().wait()
+
+
+def test_flag_passes_through_an_async_job_that_is_canceled_before_it_starts(fake_clock):
+    calls = []
+
+    def start():
+        worker = AsyncIndexer(calls, fake_clock)
+        worker.start()
+        while len(worker.owned) < 2:
+            fake_clock.advance(0.1)
+        return worker
+
+    fake_clock.pause(start())
+    calls.clear()
+    in_between = start()
+    fake_clock.advance(2)
+    in_between.stop()
+    assert calls == [(0, True)]
+    start()
+    fake_clock.advance(10)
+    assert calls == [(0, True), (0, False), (1, True)]
