@@ -34,6 +34,6 @@ def keep_the_flag_for_good(view, policy, now):
     ("broken_rule", "keyword"),
     [(ignore_the_passed_flag, "takeover=False"), (keep_the_flag_for_good, "takeover=True")],
 )
-def test_broken_rule_is_noticed(monkeypatch, broken_rule, keyword):
+def test_judge_notices_a_broken_rule(monkeypatch, broken_rule, keyword):
     monkeypatch.setattr(life_cycle, "is_takeover", broken_rule)
     assert any(keyword in fault for seed in QUICK_SEEDS for fault in judge(play(seed)).values())
