@@ -8,10 +8,10 @@ from tests.simulation.shard_ledger.judge import describe, judge
 
 def main(first_seed: int, count: int) -> None:
     seeds = range(first_seed, first_seed + count)
-    failed = [seed for seed in seeds if judge(play(seed))]
+    failed = {seed: ledger for seed in seeds if judge(ledger := play(seed))}
     print(f"shard ledger: {len(failed)} of the seeds {seeds[0]} to {seeds[-1]} broke a promise")
     if failed:
-        sys.exit(f"Seeds: {failed}\nSeed {failed[0]}: {describe(play(failed[0]))}")
+        sys.exit(f"Seeds: {list(failed)}\nSeed {min(failed)}: {describe(failed[min(failed)])}")
 
 
 if __name__ == "__main__":

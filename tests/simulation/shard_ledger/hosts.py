@@ -3,6 +3,7 @@
 import itertools
 import logging
 import random
+from unittest.mock import patch
 
 from politics import ShardWorker, Term
 from politics.testing import Rehearsal
@@ -24,7 +25,8 @@ def play(seed: int) -> list[Line]:
     """Play this seed's events, and then leave the workers alone until every shard has been started."""
     logging.disable(logging.CRITICAL)  # formatting each failure's traceback would be slow
     try:
-        with Rehearsal() as test:
+        # The members' random IDs break ties between their shares, so they come from the seed too.
+        with Rehearsal() as test, patch("os.urandom", random.Random(seed).randbytes):
             hosts = Hosts(test, random.Random(seed))
             for _ in range(EVENTS_PER_SEED):
                 hosts.play_event()
