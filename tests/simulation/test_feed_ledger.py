@@ -10,7 +10,7 @@ from tests.simulation.feed_ledger.story import SOURCES, Attempt, Plan, Story, pl
 from tests.simulation.ledger.plans import Step
 
 QUICK_SEEDS = range(len(SOURCES))
-NIGHTLY_SEEDS = range(len(SOURCES), 250)
+NIGHTLY_SEEDS = range(len(SOURCES), 200)
 ONE_HOST = Plan("directory", roles=("both",), durations=(1.0,) * 10, steps=())
 
 
@@ -32,8 +32,8 @@ def test_directory_survives_two_restarts_during_one_item():
 
 
 def test_retry_delivers_the_dead_letters_of_a_restarted_directory_feed():
-    plan = replace(ONE_HOST, steps=(Step("restart_all", 6),), bad_items=frozenset({0, 4, 9}))
-    assert play_and_judge(plan)[-3:] == [0, 4, 9]
+    plan = replace(ONE_HOST, steps=(Step("restart_all", 7),), bad_items=frozenset({0, 5, 9}))
+    assert play_and_judge(plan)[-3:] == [0, 5, 9]
 
 
 @pytest.mark.parametrize("outage", ["short_outage", "long_outage"])

@@ -57,8 +57,9 @@ def _exceeds_attempts(story: Story, attempts: list[Attempt]) -> str:
             failures.append(earlier)
         if not failures or later.start >= story.repaired_at:
             continue
-        events = [event for event in story.events if event.start < later.start]
+        events = [event for event in story.events if event.start <= later.start]
         recent = [event for event in events if event.end > failures[0].start]
+        # A retry that came just before the first failure may have taken effect only after it.
         is_retried = any(event.kind == "retry" for event in events[-len(recent) - 1 :])
         if is_retried or any(event.loses_data for event in recent):
             failures = []
@@ -73,7 +74,7 @@ def _may_get_extra_attempt(story: Story, failures: list[Attempt], later: Attempt
         last.end < event.end and event.start < later.start for event in story.events
     ):
         return True  # a failover can give a dead-lettered row one more attempt
-    is_requeued = any(event.kind == "retry" and event.start < later.start for event in story.events)
+    is_requeued = any(event.kind == "retry" and event.start <= later.start for event in story.events)
     if story.plan.attempts == 1 and not is_requeued:
         return False
     # A feeder assumes an outage until it has seen another item succeed after this one's failure.
