@@ -94,7 +94,9 @@ def borrower(registry, write, name, home, device):
 
     With the cue `OWNER ADDRESS`, it leaves once it has heard of that owner at that address. A blank cue means now.
     """
-    loan = registry.borrow(f"distributed://lab/{device}", ttl=LOAN_TTL_SECONDS, timeout=3600, holder=name)
+    url = f"distributed://lab/{device}"
+    until(lambda: registry.providers(url), url)  # so that a slow start does not count as a late loan
+    loan = registry.borrow(url, ttl=LOAN_TTL_SECONDS, timeout=3600, holder=name)
     write("ready")
     with contextlib.suppress(LoanLost), loan:
         write("borrowed", device=device)

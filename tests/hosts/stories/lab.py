@@ -103,8 +103,9 @@ class Lab:
         while any(not each.lent_again and now() < each.deadline for each in handovers(self.read())):
             time.sleep(0.5)
         self.diary.write("lab", "end")
-        crashed = [name for name, process in self.processes.items() if process.poll() not in (None, 0, -signal.SIGKILL)]
-        assert not crashed, f"{crashed} failed"
+        statuses = {name: process.poll() for name, process in self.processes.items()}
+        expected = {None, 0, -signal.SIGKILL, -signal.SIGTERM}  # a restart can come before `serve_forever` has begun
+        assert {*statuses.values()} <= expected, f"an actor has failed: {statuses}"
 
     # Events
 
