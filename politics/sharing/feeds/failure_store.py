@@ -76,7 +76,7 @@ class FailureStore:
             self._notes[index] = history.encode()
             self._unwritten.add(index)
         warn_of_enum_names(self._feed)
-        self.flush()
+        self._flush_from(index)
 
     def clear(self, number: int) -> None:
         """Delete the history of an item that has succeeded."""
@@ -86,13 +86,18 @@ class FailureStore:
                 return
             self._notes[index] = {}
             self._unwritten.add(index)
-        self.flush()
+        self._flush_from(index)
 
     def flush(self) -> None:
         """Write the records that an outage has held up, or all of them if the store has lost its data.
 
         Otherwise `read` would stop at the gap, and miss even the items that fail later.
         """
+        self._flush_from(None)
+
+    def _flush_from(self, changed: int | None) -> None:
+        """Like `flush`, but write one record first, because the others may be on a server that is down."""
+        written = {} if changed is None else {changed: self._write(changed)}
         with self._lock:
             first_written = min(self._notes.keys() - self._unwritten, default=None)
         is_lost = first_written is not None and self._read_record(first_written) is None
@@ -101,7 +106,7 @@ class FailureStore:
                 self._unwritten.update(self._notes)
             indexes = sorted(self._unwritten)
         for index in indexes:
-            note = self._write(index)
+            note = written[index] if index in written else self._write(index)
             with self._lock:
                 if self._notes[index] is note:  # or another thread has changed it meanwhile
                     self._unwritten.discard(index)

@@ -169,6 +169,18 @@ def test_failure_during_an_outage_is_written_afterwards() -> None:
     assert FailureStore(link, "orders").read() == [ItemAttempts(7)]
 
 
+def test_failure_is_written_although_the_server_of_an_earlier_one_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = FaultyStore(FakeClock())
+    link, first_server = store.link(), store.link()
+    monkeypatch.setattr(link, "shard", lambda name: first_server if name == failure_record_name("orders", 0) else link)
+    failures = FailureStore(link, "orders")
+    failures.save(ItemAttempts(3))
+    first_server.cut = True
+    with pytest.raises(StoreUnavailable):
+        failures.save(ItemAttempts(7))
+    assert FailureStore(store.link(), "orders").read() == [ItemAttempts(3), ItemAttempts(7)]
+
+
 def test_error_is_described_in_one_line_with_its_cause() -> None:
     error = ValueError("line 7\nand more")
     error.__cause__ = KeyError("name")
