@@ -392,6 +392,13 @@ def test_failed_item_is_found_although_a_later_feeder_counted_in_a_shorter_list(
     assert as_source((lambda: left) if is_function else left).found_again(before_c, 0, newest) == "c"
 
 
+def test_failed_item_is_found_after_items_were_inserted_among_the_finished_ones() -> None:
+    positions = [each[1] for each in as_source(lambda: [*"defghi"]).begin(None) if each]
+    source = as_source(lambda: [*"abdefghi"])
+    *_, (_, before_i), (_, newest) = filter(None, source.resumed(positions[2], positions[-1]))
+    assert source.found_again(before_i, 0, newest) == "i"
+
+
 def test_repaired_item_is_found_by_position() -> None:
     position, newest = interrupted(lambda: [*"abcdefgh"])
     assert as_source(lambda: [*"abCdefgh"]).found_again(position, 0, newest) == "C"
