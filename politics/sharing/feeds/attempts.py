@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from politics.runtime.error_text import summarize
-from politics.sharing.feeds.position import CheckedPosition
+from politics.sharing.feeds.position import NEXT_CHECKSUM_KEY, CheckedPosition
 from politics.worker.failures import first_line
 
 DEFAULT_ATTEMPTS = 5
@@ -45,6 +45,7 @@ class ItemAttempts:
         retry_request: the last retry request that was applied to it.
         skip: how many items lie between `position` and this one. Non-zero if it failed after a failover, before the
             new feeder had read that far.
+        row_checksum: the checksum of an item from `rows()`, whose `position` cannot carry one.
     """
 
     number: int
@@ -56,10 +57,11 @@ class ItemAttempts:
     state: AttemptState = AttemptState.RETRYING
     retry_request: str = ""
     skip: int = 0
+    row_checksum: int | None = None
 
     def encode(self) -> dict[str, Any]:
         """Encode for a record; `decode_attempts` is the inverse."""
-        return {
+        note = {
             "item": self.number,
             **CheckedPosition.encode(self.position),
             "attempts": self.attempts,
@@ -70,6 +72,9 @@ class ItemAttempts:
             "order": self.retry_request,
             "skip": self.skip,
         }
+        if self.row_checksum is not None:
+            note[NEXT_CHECKSUM_KEY] = self.row_checksum
+        return note
 
 
 def decode_attempts(note: Mapping[str, Any]) -> ItemAttempts | None:
@@ -85,8 +90,12 @@ def decode_attempts(note: Mapping[str, Any]) -> ItemAttempts | None:
     error, who, consumer, state, retry_request = map(str, strings)
     if state not in [*map(str, AttemptState)]:
         return None
+    position = CheckedPosition.decode(note)
+    row_checksum = note.get(NEXT_CHECKSUM_KEY)
+    if not isinstance(position, dict) or type(row_checksum) is not int:
+        row_checksum = None
     return ItemAttempts(
-        number, CheckedPosition.decode(note), attempts, error, who, consumer, AttemptState(state), retry_request, skip
+        number, position, attempts, error, who, consumer, AttemptState(state), retry_request, skip, row_checksum
     )
 
 

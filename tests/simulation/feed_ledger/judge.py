@@ -70,10 +70,6 @@ def _exceeds_attempts(story: Story, attempts: list[Attempt]) -> str:
 
 def _may_get_extra_attempt(story: Story, failures: list[Attempt], later: Attempt) -> bool:
     last = failures[-1]
-    if story.plan.source == "shrinking rows" and any(
-        last.end < event.end and event.start < later.start for event in story.events
-    ):
-        return True  # a failover can give a dead-lettered row one more attempt
     is_requeued = any(event.kind == "retry" and event.start <= later.start for event in story.events)
     if story.plan.attempts == 1 and not is_requeued:
         return False

@@ -2,11 +2,13 @@
 
 import contextlib
 import json
+import sqlite3
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from decimal import Decimal
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -19,7 +21,7 @@ from election import Candidate, open_register
 from election.clock import SystemClock
 from election.record import MAX_GENERATION_LENGTH, MAX_HOST_LENGTH, MAX_NUMBER, Record, State
 from election.rules import View
-from politics import feed
+from politics import feed, rows
 from politics.sharing.assignment_table import FIRST_RETRY_SECONDS, ItemOutcome, first_fence, next_batch_size
 from politics.sharing.coordinator import Endpoint
 from politics.sharing.feeds.attempts import AttemptState, ItemAttempts
@@ -441,6 +443,29 @@ def test_dead_letter_without_a_checksum_is_fed_again_and_not_listed_twice() -> N
     with coordinator(lambda: [0, 2, 3], state=state, store="memory://unknown") as feeder:
         assert drain(feeder) == [0, 2, 3]
     assert not failures.read()
+
+
+@pytest.mark.parametrize("deleted", [(2,), (2, 3)], ids=["dead row stays", "dead row leaves the query"])
+def test_dead_letter_from_a_shrinking_table_is_kept_and_not_fed_again(tmp_path: Path, deleted: tuple[int, ...]) -> None:
+    def connect() -> sqlite3.Connection:
+        return sqlite3.connect(tmp_path / "shop.db", isolation_level=None, check_same_thread=False)
+
+    store = f"memory://rows-{len(deleted)}"
+    source = rows(connect, "SELECT id FROM orders WHERE id > ? ORDER BY id LIMIT ?")
+    with contextlib.closing(connect()) as db:
+        db.executescript("CREATE TABLE orders (id INTEGER); INSERT INTO orders VALUES (1), (2), (3), (4), (5)")
+        with coordinator(source, attempts=1, store=store) as feeder:
+            feeder.join("b", "b:1", -1, {})
+            feeder.exchange("b", [], 1)
+            for outcome, detail in (("done", None), ("failed", "KeyError")):
+                (item,) = feeder.exchange("a", [], 1)
+                feeder.exchange("a", [(item.number, item.fence, outcome, detail)], 0)
+            state = replace(stored(feeder.state()), progress=Progress(0, 3, 0b110, free=(0,)))
+        db.executemany("DELETE FROM orders WHERE id = ?", [(key,) for key in deleted])
+    with coordinator(source, state=state, store=store) as feeder:
+        assert drain(feeder) == [[{"t": [key]}] for key in (1, 4, 5)]
+    (history,) = FailureStore(open_register(store), "numbers").read()
+    assert (history.number, history.state) == (2, AttemptState.DEAD_LETTERED)
 
 
 def test_feeder_restores_the_progress_and_the_dead_letters_that_the_store_has_lost() -> None:
