@@ -180,9 +180,8 @@ def headers_at(beat: BeatAgenda, now: int) -> list[int]:
         (crontab(minute="30", hour="2"), "2027-03-27T20:00:00+01:00"),
         (crontab(minute="30", hour="2"), "2026-10-24T20:00:00+02:00"),
         (crontab(minute="0", hour="6"), "2026-10-24T20:00:00+02:00"),
-        (solar("sunset", 52.5, 13.4), "2026-03-15T12:00:00+01:00"),
     ],
-    ids=["interval", "relative", "crontab", "skipped hour", "repeated hour", "after a DST change", "solar"],
+    ids=["interval", "relative", "crontab", "skipped hour", "repeated hour", "after a DST change"],
 )
 @pytest.mark.parametrize("minutes_late", [0, 2, 100, 600])
 def test_tick_that_is_sent_alone_has_its_scheduled_time(when, start, minutes_late):
@@ -333,8 +332,16 @@ def test_sunsets() -> None:
     assert {round((later - earlier) / hour) for earlier, later in pairwise(sunsets)} == {24}
 
 
-if sys.version_info >= (3, 15):
-    del test_sunsets  # solar schedules need ephem, which has no wheel for this version
+@pytest.mark.parametrize("minutes_late", [0, 2, 100, 600])
+def test_late_sunset_has_its_own_time(minutes_late):
+    entries = {"sunset": solar("sunset", 52.5, 13.4)}
+    start = at("2026-03-15T12:00:00+01:00")
+    [(_, due)] = send_until(agenda(entries), start, start + 86400 * SECOND)
+    assert headers_at(agenda(entries, Position.first(start)), due + minutes_late * 60 * SECOND) == [due]
+
+
+if sys.version_info >= (3, 15):  # solar schedules need ephem, which has no wheel for this version
+    del test_sunsets, test_late_sunset_has_its_own_time
 
 
 def test_successor_with_a_lagging_clock_is_only_late() -> None:
