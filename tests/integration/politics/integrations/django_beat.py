@@ -172,7 +172,7 @@ def send_late(scheduler: Any) -> dict[str, dict[str, str]]:
             "overdue": {"interval": hourly, "last_run_at": now - 70 * MINUTE},
             "several": {"interval": often, "last_run_at": now},
             "runs once": {"interval": often, "last_run_at": now, "one_off": True},
-            "crontab": {"crontab": model("CrontabSchedule").objects.create(minute="55"), "last_run_at": now},
+            "crontab": {"crontab": model("CrontabSchedule").objects.create(minute="5"), "last_run_at": now},
             "clocked": {"clocked": model("ClockedSchedule").objects.create(clocked_time=now + MINUTE), "one_off": True},
             "solar": {"solar": model("SolarSchedule").objects.get(event="sunset"), "last_run_at": now},
         }

@@ -32,6 +32,6 @@ def test_beats_that_take_turns_send_what_plain_beat_sends(times: str, tmp_path: 
         "overdue": "2026-03-15T23:35:20+00:00",
         "several": "2026-03-16T00:24:20+00:00",
         "runs once": "2026-03-15T23:52:20+00:00",
-        "crontab": "2026-03-15T23:55:00+00:00",
+        "crontab": "2026-03-16T00:05:00+00:00",
         "clocked": "2026-03-15T23:46:20+00:00",
     }
