@@ -456,7 +456,8 @@ def events(stage: Stage) -> None:
     def note(event: Any) -> None:
         stage.seen |= {f"event {event.kind}, {name}": "" for name in event.fields if name != "event"}
         for name, cell in tuple(test.store.cells.items()):
-            stage.record(name, cell.data)
+            if "\t" not in name:  # a lease, as opposed to a history, which is not JSON
+                stage.record(name, cell.data)
 
     class Slots(TokenWorker):
         group, iteration_length = "slots", 60
