@@ -33,7 +33,8 @@ def add_finished_jobs(queue: Queue, count: int) -> None:
 
 
 def statement_in_the_manual() -> str:
-    (statement,) = re.findall(r"^ {4}(CREATE INDEX .*);$", (ROOT / "docs/jobs.md").read_text(), re.MULTILINE)
+    page = (ROOT / "docs/queue-reference.md").read_text()
+    (statement,) = re.findall(r"^ {4}(CREATE INDEX .*);$", page, re.MULTILINE)
     return statement
 
 
