@@ -8,6 +8,7 @@ from typing import Any
 from election import LeaseTerm
 from election.runtime.callables import innermost, layers_of
 from politics.runtime import inside_run
+from politics.runtime.life_cycle import current_life_cycle
 from politics.runtime.protocols import TermT, WorkTerm
 from politics.runtime.term_parameter import WithoutTerm, is_async
 
@@ -15,18 +16,18 @@ from politics.runtime.term_parameter import WithoutTerm, is_async
 def preload_asyncio(work: object) -> None:
     """Import asyncio support at start-up if `work` is async: it cannot be imported once the main thread has exited."""
     if is_async(work):
-        importlib.import_module("politics.runtime.event_loop")
+        importlib.import_module("politics.runtime.own_loop")
 
 
 def awaiting_result(call: Callable[[TermT], object], *, stays: bool = False) -> Callable[[TermT], object]:
-    """Wrap `call` so that an awaitable it returns runs to completion in the shared event loop.
+    """Wrap `call` so that an awaitable it returns runs to completion in the life cycle's event loop.
 
     The result decides, because a lambda or a plain decorator hides that a function is async. A future is not awaited:
     it is already running, on a loop of the application. Nor is a `LeaseTerm`, which would resign.
 
     Args:
         call: called with the term, on a thread of a `LifeCycle`.
-        stays: see `politics.runtime.event_loop.as_blocking`.
+        stays: see `JobLoop.run_job`.
     """
     preload_asyncio(call)
 
@@ -56,13 +57,12 @@ def _defining_package(call: Callable[..., object]) -> str:
 
 
 def _await(result: Awaitable[object], term: WorkTerm, stays: bool, package: str) -> object:
-    from politics.runtime.event_loop import as_blocking, run_in_own_loop  # only async jobs need asyncio
+    from politics.runtime.own_loop import event_loop_for, run_isolated  # only async jobs need asyncio
 
     async def adapt() -> object:
         return await result
 
     coroutine: Coroutine[Any, Any, object] = result if inspect.iscoroutine(result) else adapt()
     if inside_run.is_run_process:
-        return run_in_own_loop(coroutine, term)
-    run = as_blocking(lambda _term: coroutine, stays=stays, package=package)
-    return run(term)
+        return run_isolated(coroutine, term)
+    return event_loop_for(current_life_cycle()).run_job(coroutine, term, stays=stays, package=package)

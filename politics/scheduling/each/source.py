@@ -149,6 +149,6 @@ def _awaited(result: object, label: str) -> object:
     if life_cycle.stopping:  # nothing would end a loop that is started now
         result.close()
         raise RuntimeError("the scheduler is stopping")
-    from politics.runtime.event_loop import event_loop_for  # deferred, because it imports asyncio
+    from politics.runtime.own_loop import event_loop_for  # deferred, because it imports asyncio
 
     return event_loop_for(life_cycle).wait(result, label)

@@ -10,14 +10,15 @@ import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
+from types import ModuleType
 from typing import Any
 
 import pytest
 
-from politics import LeadershipLost, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
+from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
 from politics.runtime import event_loop
 from politics.runtime.daemon import Daemon
+from politics.runtime.mistakes.second_loop import WRONG_LOOP_HINT
 from tests.support.waiting import STEADY_TTL, until
 
 OPTIONS: dict[str, Any] = {"lease_ttl": 0.5, "announce": False}
@@ -119,9 +120,9 @@ def test_client_from_an_earlier_loop_gets_a_hint(old_store: str, caplog: pytest.
     worker.start(wait)
     until(waited.is_set)
     worker.stop()
-    assert event_loop.WRONG_LOOP_HINT not in caplog.text
+    assert WRONG_LOOP_HINT not in caplog.text
     worker.start(wait)
-    until(lambda: event_loop.WRONG_LOOP_HINT in caplog.text)
+    until(lambda: WRONG_LOOP_HINT in caplog.text)
     worker.stop()
 
 
@@ -231,26 +232,6 @@ def test_blocked_loop_is_logged_and_keeps_the_lease(
         release.set()
         until(other.is_set)
     assert valid == [True]
-
-
-@pytest.mark.parametrize("stays", [False, True])
-def test_job_does_not_start_after_the_lease_is_lost(stays: bool) -> None:
-    begun = list[Term]()
-    lost = SimpleNamespace(is_set=lambda: True, subscribe=lambda _: lambda: None)
-
-    async def work(term: Term) -> None:
-        begun.append(term)
-
-    def check() -> None:
-        raise LeadershipLost("too late")
-
-    term: Any = SimpleNamespace(label="tick", lost=lost, check=check)
-    coroutine = work(term)
-    works = [coroutine, event_loop.TaskScope(coroutine).stay_with(coroutine)] if stays else [coroutine]
-    del coroutine
-    with pytest.raises(LeadershipLost):
-        asyncio.run(event_loop._cancel_when_lost(works, term))
-    assert not begun
 
 
 def test_async_job_can_stop_its_worker(old_store: str) -> None:

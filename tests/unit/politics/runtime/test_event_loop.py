@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from politics import Scheduler, ShardWorker, TokenWorker, exclusive
-from politics.runtime.event_loop import run_in_own_loop
+from politics.runtime.own_loop import run_isolated
 from politics.testing import FakeTerm
 
 
@@ -58,7 +58,7 @@ def test_only_a_canceled_task_that_had_not_started_is_reported(request, own_log,
         jobs.start()
         clock.advance(25)
     else:
-        run_in_own_loop(job(), FakeTerm(name="shop/mail"))
+        run_isolated(job(), FakeTerm(name="shop/mail"))
     assert sum("shop/mail" in line for line in own_log.messages) == warnings
     assert own_log.text.count("TaskGroup") == warnings
 

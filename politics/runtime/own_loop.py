@@ -1,0 +1,299 @@
+"""Our own event loop, in which async jobs run by default. `event_loop.py` has the rules for every loop.
+
+- **All async jobs in a process share this loop** on a dedicated thread, until the last life cycle that uses it ends. A
+  module-level client therefore works in every iteration and every worker, and can answer pings between iterations.
+- **Nothing outlives its iteration**, or it would keep running under the next leader. Leftover tasks are cancelled,
+  and calls in threads are waited for. Tasks created by installed libraries are exempt, because connection pools need
+  them. What counts is the code that created a task, not the code that runs in it.
+"""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import math
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from types import FrameType
+from typing import Any, TypeVar
+
+from election.clock import SystemClock
+from election.runtime.forks import ProcessLocal
+from election.runtime.greenlets import join_thread
+from election.runtime.loggers import warn_once
+from election.runtime.overrides import FakeMachine, current_fake_machine
+from politics.runtime.event_loop import CLOSE_TIMEOUT_SECONDS, Call, JobExecutor, JobLoop, Run, call_soon, current_run
+from politics.runtime.life_cycle import LifeCycle, current_life_cycle
+from politics.runtime.loggers import guarded_logger
+from politics.runtime.mistakes.second_loop import add_wrong_loop_hint
+from politics.runtime.processes.child_processes import current_children, work_for
+from politics.runtime.protocols import WorkTerm
+from politics.runtime.stack import MONITORING_PACKAGES, is_library_frame, package_of
+from politics.runtime.user_code import main_thread_ended
+
+log = guarded_logger("politics")
+
+T = TypeVar("T")
+
+_TASK_WRAPPER_PACKAGES = {"asyncio", "concurrent", *MONITORING_PACKAGES}
+"""Packages that create tasks on behalf of their callers."""
+
+
+def run_isolated(work: Coroutine[Any, Any, object], term: WorkTerm) -> object:
+    """Run an async job that has this process to itself, and return its result."""
+    run = _OwnRun(work, term, stays=False, package="")
+
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        if loop.get_task_factory() is None:
+            loop.set_task_factory(_make_task)
+        await run.perform()
+        run.end()
+
+    asyncio.run(main())  # it waits for the job's threads
+    return run.result()
+
+
+class _OwnRun(Run):
+    """A run whose tasks end with it. The arguments are those of `JobLoop.run_job`."""
+
+    def __init__(self, work: Coroutine[Any, Any, object], term: WorkTerm, stays: bool, package: str) -> None:
+        super().__init__(work, term)
+        self._stays = stays
+        frame = getattr(work, "cr_frame", None)  # coroutines implemented in C have no frame
+        # The coroutine may come from a library's decorator, so `package` counts too.
+        self._application_packages = {package_of(frame) if frame else "", package}
+        self._tasks = dict[asyncio.Task[Any], int]()
+        """Each unfinished task that the job has started -> the `id` of the task that created it."""
+
+    def track(self, task: asyncio.Task[Any], frame: FrameType | None) -> None:
+        """Track a task if application code created it. `frame` is where it was created."""
+        while frame and package_of(frame) in _TASK_WRAPPER_PACKAGES:
+            frame = frame.f_back
+        if not frame:
+            return
+        if is_library_frame(frame) and package_of(frame) not in self._application_packages:
+            return
+        self._tasks[task] = id(asyncio.current_task(task.get_loop()))
+        task.add_done_callback(self._tasks.pop)
+
+    async def perform(self) -> None:
+        """Run the job, and then cancel its leftover tasks."""
+        try:
+            # The job has a task of its own, so that no cancellation that is meant for it can interrupt what follows.
+            await asyncio.ensure_future(super().perform())
+        finally:
+            while self._tasks:  # a cancelled task may start another
+                await self._cancel_leftovers()
+
+    async def _await_job(self) -> object:
+        result = await self.work
+        if not self._stays:
+            self._warn_of_unstarted_tasks()
+            return result
+        while self._tasks:
+            await asyncio.wait(self._tasks)
+        return None
+
+    def _warn_of_unstarted_tasks(self) -> None:
+        """Warn if a task that has not started when the job returns ends up cancelled.
+
+        A task that has started, such as a progress reporter, may be left behind on purpose. So may its own tasks.
+        """
+        for task, creator in tuple(self._tasks.items()):
+            if creator == id(asyncio.current_task()) and _is_waiting_to_start(task):
+                task.add_done_callback(self._warn_if_cancelled)
+
+    def _warn_if_cancelled(self, task: asyncio.Task[Any]) -> None:
+        if task.cancelled():
+            message = (
+                "%s: the job returned before a task that it created had started, so the task was canceled at "
+                "its first await. If it should finish, await it or create it in an asyncio.TaskGroup. "
+                "If it is meant to be canceled, call its cancel() before returning to silence this"
+            )
+            warn_once(log, message, self.term.name)
+
+    async def _cancel_leftovers(self) -> None:
+        leftover = tuple(self._tasks)
+        for task in leftover:
+            task.cancel()
+        for outcome in await asyncio.gather(*leftover, return_exceptions=True):
+            if isinstance(outcome, Exception):
+                log.error("a leftover task failed during cancellation", exc_info=outcome)
+        # Let their callbacks remove them. Since Python 3.12, `gather` does not yield if all were already done.
+        await asyncio.sleep(0)
+
+
+def _is_waiting_to_start(task: asyncio.Task[Any]) -> bool:
+    coroutine = task.get_coro()
+    if task.cancelling() or not inspect.iscoroutine(coroutine):
+        return False
+    return inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
+
+
+def _make_task(loop: asyncio.AbstractEventLoop, work: Any, **options: Any) -> asyncio.Task[Any]:
+    task = asyncio.Task(work, loop=loop, **options)
+    run = current_run()
+    if isinstance(run, _OwnRun):
+        run.track(task, sys._getframe(1))
+    return task
+
+
+class _DefaultExecutor(JobExecutor):
+    """The loop's default executor. Calls from a run go to that run's threads."""
+
+    def submit(self, call: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
+        run = current_run()
+        if run:
+            return run.threads.submit(call, *args, **options)
+        return super().submit(call, *args, **options)
+
+
+def _track_children_by_job(loop: asyncio.AbstractEventLoop) -> None:
+    """Tell `work_for` whose turn it is at each step of a task. All async jobs start their children on one thread."""
+    call_soon: Callable[..., asyncio.Handle] = loop.call_soon
+
+    def step(callback: Callable[..., object], *args: object) -> None:
+        work_for(current_children.get())
+        callback(*args)
+        # On Python 3.12 and 3.13, a traceback can keep this frame. It must not lead back to the future with the error.
+        del callback, args
+
+    # A task schedules each of its steps with `call_soon`, and asyncio has no other hook for them.
+    loop.call_soon = functools.partial(call_soon, step)  # type: ignore[method-assign, assignment]
+
+
+class _LoopHolder:
+    """The process's event loop, if there is one, and the lock that guards it and its `users`."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.loop: OwnLoop | None = None
+
+
+_holder = ProcessLocal(_LoopHolder)
+
+
+def event_loop_for(life_cycle: LifeCycle) -> JobLoop:
+    """Return the life cycle's event loop. Unless it has the application's, it gets ours on first use."""
+    holder = _holder.get()
+    with holder.lock:
+        if life_cycle.loop is None:
+            test = current_fake_machine() if life_cycle.rehearsed else None
+            if test:
+                loop = OwnLoop(test)  # under `politics.testing`, each worker simulates a separate process
+            elif holder.loop and holder.loop.is_alive():
+                loop = holder.loop
+            else:
+                loop = holder.loop = OwnLoop(None)
+            loop.users.add(life_cycle)
+            life_cycle.loop = loop
+        assert isinstance(life_cycle.loop, JobLoop)
+        return life_cycle.loop
+
+
+class OwnLoop(JobLoop):
+    """An event loop on a dedicated thread.
+
+    Args:
+        test: the fake machine that schedules the loop in a test, or None.
+    """
+
+    def __init__(self, test: FakeMachine | None) -> None:
+        self.users = set[LifeCycle]()
+        """The life cycles that may still use the loop."""
+        self._loop = test.event_loop() if test else asyncio.new_event_loop()
+        self._closing = False
+        """Whether the last user has left. `leave` sets it."""
+        self._tasks = dict[asyncio.Task[Any], LifeCycle]()
+        """The task of each running call -> its life cycle. Only the loop's thread uses it."""
+        if test:
+            self._thread = test.thread(self._run, "politics-loop")
+        else:
+            self._thread = threading.Thread(target=self._run, name="politics-loop", daemon=True)
+        self._started = threading.Event()
+        """Set once the loop runs, or has failed to start."""
+        self._failure = ""
+        """Why the loop could not start, if it could not. It is assigned before `_started` is set."""
+        self._thread.start()
+
+    def _run(self) -> None:
+        try:
+            self._run_loop()
+        except RuntimeError as exc:
+            if not self._started.is_set():  # greenlets share a thread, which already runs another loop
+                self._failure = str(exc)
+                self._started.set()
+            elif not main_thread_ended(exc):  # Python 3.12 cannot start the executor's shutdown thread
+                raise
+
+    def _run_loop(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            loop = runner.get_loop()
+            asyncio.set_event_loop(loop)  # some libraries look it up outside of a coroutine
+            loop.set_task_factory(_make_task)
+            _track_children_by_job(loop)
+            loop.set_default_executor(_DefaultExecutor())
+            loop.call_soon(self._started.set)
+            while not self._closing:
+                # A task that a job has started stops the loop if it raises one of these. Other jobs must continue.
+                with contextlib.suppress(SystemExit, KeyboardInterrupt):
+                    loop.run_forever()
+
+    def is_alive(self) -> bool:
+        return self._thread.is_alive()
+
+    def is_inside(self, life_cycle: LifeCycle) -> bool:
+        return threading.current_thread() is self._thread
+
+    def job_threads(self) -> list[threading.Thread]:
+        return [self._thread]
+
+    def leave(self, life_cycle: LifeCycle) -> None:
+        """Cancel a life cycle's calls, as the end of a process would. A job that is still running has been abandoned.
+
+        After the last life cycle, cancel all tasks, close async generators and wait for the loop to close.
+        """
+        holder = _holder.get()
+        with holder.lock:
+            self.users.discard(life_cycle)
+            self._closing = not self.users
+            if self._closing and holder.loop is self:
+                holder.loop = None
+        call_soon(self._loop, self._cancel, life_cycle)
+        if self._closing:
+            join_thread(self._thread, CLOSE_TIMEOUT_SECONDS)
+            if self._thread.is_alive():
+                log.warning("a task in the event loop ignores cancellation, and will run until the process exits")
+
+    def _cancel(self, life_cycle: LifeCycle) -> None:
+        for task, user in self._tasks.items():
+            if user is life_cycle:
+                task.cancel()
+        if self._closing:
+            self._loop.stop()
+
+    def _make_run(self, work: Coroutine[Any, Any, object], term: WorkTerm, stays: bool, package: str) -> Run:
+        return _OwnRun(work, term, stays, package)
+
+    def _complete(self, call: Call) -> object:
+        SystemClock().wait(self._started, math.inf)
+        if self._failure:
+            call.work.close()
+            hint = "Under gevent and eventlet, use `def` instead of `async def`, or pass announce=False"
+            raise RuntimeError(f"{self._failure}. {hint}")
+        self._loop.call_soon_threadsafe(self._start, call, current_life_cycle())
+        self._wait_for_end(call)
+        try:
+            return call.result()
+        except Exception as error:
+            add_wrong_loop_hint(error)
+            raise
+
+    def _start(self, call: Call, life_cycle: LifeCycle) -> None:
+        task = self._loop.create_task(call.perform())
+        self._tasks[task] = life_cycle
+        task.add_done_callback(self._tasks.pop)
+        task.add_done_callback(lambda _: call.end())
