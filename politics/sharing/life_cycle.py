@@ -217,7 +217,8 @@ class SharedLifeCycle(TokenLifeCycle):
 
     def _explain_overrun(self, where: str) -> str:
         """List who holds which buckets, because the round's own thread only waits."""
-        hands = self._endpoint.coordinator.status()["hands"] if self._endpoint.coordinator else {}
+        coordinator = self._endpoint.coordinator  # read once: this is the overseer's thread, and the round may end
+        hands = coordinator.status()["hands"] if coordinator else {}
         working = [f"{name} has bucket {', '.join(map(str, numbers))}" for name, numbers in hands.items() if numbers]
         return "".join(f". {entry}" for entry in working[:MAX_WORKERS_IN_WARNING])
 

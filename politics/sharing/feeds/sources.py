@@ -93,7 +93,7 @@ def is_permanent_error(error: BaseException, item: int, duration: float) -> bool
         duration: seconds since this error first occurred.
     """
     is_driver_error = any(cls.__name__ == "ProgrammingError" for cls in type(error).__mro__)
-    is_sqlite_error = getattr(error, "sqlite_errorcode", None) == 1  # SQLITE_ERROR, such as a missing table
+    is_sqlite_error = vars(error).get("sqlite_errorcode") == 1  # SQLITE_ERROR, such as a missing table
     is_code_error = isinstance(error, TypeError | AttributeError | NameError | ImportError)
     is_certain_bug = is_driver_error or is_sqlite_error or is_code_error
     is_likely_bug = isinstance(error, LookupError | ValueError | EOFError | FileNotFoundError | PermissionError)

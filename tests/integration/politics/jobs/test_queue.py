@@ -22,6 +22,7 @@ from election.errors import StoreUnavailable
 from politics.jobs import BadJob, JobLost, Queue, bulk_insert
 from politics.jobs.tables import JobState
 from tests.integration.politics.jobs.conftest import Make
+from tests.support.awkward_errors import ApiError
 from tests.support.processes import python, suspend
 from tests.support.queues import drained, row, taken
 from tests.support.waiting import DEADLINE, until
@@ -187,6 +188,15 @@ def test_error_with_null_and_surrogate_characters_is_stored(make: Make, monkeypa
     with taken(queue):
         raise ValueError("zero \0, half \ud800")
     assert "ValueError: zero \\0, half \\ud800" in row(queue, number)[3]
+
+
+def test_error_that_cannot_be_formatted_is_stored(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logging.getLogger("politics"), "disabled", True)  # the test runner cannot format it either
+    queue = make(retries=0)
+    number = queue.put("bad")
+    with taken(queue):
+        raise ApiError("declined")
+    assert re.search("ApiError.*declined", row(queue, number)[3])
 
 
 def test_backoff_grows(make: Make, caplog: pytest.LogCaptureFixture) -> None:

@@ -1,6 +1,7 @@
 """Warnings, time limits and failover for jobs that run too long."""
 
 import asyncio
+import contextlib
 import math
 import queue
 import subprocess
@@ -19,10 +20,11 @@ from politics.leading import leader_loop
 from politics.leading.while_leading import WhileLeading
 from politics.runtime.life_cycle import LifeCycle
 from politics.runtime.outcome import TIME_LIMIT_EXCEEDED
-from politics.runtime.time_limits import Limits, StopReason, WatchedCall, describe_stack
+from politics.runtime.time_limits import Limits, StopReason, WatchedCall, awaited_coroutines, describe_stack
 from politics.sharding.shard_worker import ShardOptions
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.token_worker import WorkerOptions
+from tests.support.awkward_errors import ApiError, with_unreadable_source
 from tests.support.logs import logs_warning
 from tests.support.waiting import DEADLINE, until
 
@@ -193,6 +195,32 @@ def test_tracing_library_is_not_mistaken_for_the_job(monkeypatch: pytest.MonkeyP
         assert "It is at test_time_limits.py:" in places.get(timeout=DEADLINE)
     finally:
         worker.stop()
+
+
+async def paused() -> None:
+    await asyncio.sleep(0)
+
+
+def place_of(coroutine: Any, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Run a coroutine up to its first pause, and describe where it is."""
+    monkeypatch.setitem(awaited_coroutines, 0, coroutine)
+    with contextlib.closing(coroutine):
+        coroutine.send(None)
+        return describe_stack(0)
+
+
+def test_stack_is_described_although_tracebacks_are_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "tracebacklimit", 0, raising=False)
+    assert place_of(paused(), monkeypatch).endswith("in paused: await asyncio.sleep(0)")
+
+
+def test_stack_is_described_without_a_line_that_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert place_of(with_unreadable_source(paused)(), monkeypatch).endswith("in paused")
+
+
+def test_stack_that_cannot_be_followed_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(awaited_coroutines, 0, ApiError())
+    assert describe_stack(0) == ""
 
 
 def test_async_job_is_logged_with_its_own_line(fake_clock: WorkerClock, caplog: pytest.LogCaptureFixture) -> None:
