@@ -9,7 +9,8 @@ from tests.simulation.feed_ledger.judge import describe, judge
 from tests.simulation.feed_ledger.story import SOURCES, Attempt, Plan, Story, plan_for
 from tests.simulation.ledger.plans import Step
 
-QUICK_SEEDS = range(len(SOURCES))
+QUICK_SEEDS = [*range(len(SOURCES)), 1038]
+"""One for each source. In 1038, a directory's first file becomes a dead letter after a start that read nothing."""
 NIGHTLY_SEEDS = range(len(SOURCES), 200)
 ONE_HOST = Plan("directory", roles=("both",), durations=(1.0,) * 10, steps=())
 

@@ -6,7 +6,9 @@ import json
 import signal
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -27,6 +29,7 @@ from politics.sharing.feeds.failure_store import FailureStore, failure_record_na
 from politics.sharing.feeds.loop_exit import count_exit_references, loop_exit_error
 from politics.sharing.feeds.streaming_table import StreamingTable
 from politics.sharing.progress import Progress
+from tests.support.awkward_errors import with_unreadable_source
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
 
@@ -158,6 +161,42 @@ def test_failure_records_are_written_again_after_the_store_has_lost_them() -> No
     ]
 
 
+def test_failure_record_survives_a_loss_just_after_its_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = FaultyStore(FakeClock())
+    link = store.link()
+    failures = FailureStore(link, "orders")
+    failures.save(ItemAttempts(3))
+
+    def swap_and_lose(*args: Any) -> Any:
+        monkeypatch.undo()
+        version = link.swap(*args)
+        store.restart()
+        return version
+
+    monkeypatch.setattr(link, "swap", swap_and_lose)
+    failures.save(ItemAttempts(7))
+    assert FailureStore(store.link(), "orders").read() == [ItemAttempts(3), ItemAttempts(7)]
+
+
+def test_failure_record_is_left_to_the_thread_that_is_writing_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    link = FaultyStore(FakeClock()).link()
+    failures = FailureStore(link, "orders")
+    swap = link.swap
+    written = []
+
+    def swap_while_another_worker_fails(name: str, *args: Any) -> Any:
+        written.append(name)
+        if len(written) == 1:
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(failures.save, ItemAttempts(7)).result()
+        return swap(name, *args)
+
+    monkeypatch.setattr(link, "swap", swap_while_another_worker_fails)
+    failures.save(ItemAttempts(3))
+    assert written == [failure_record_name("orders", 0), failure_record_name("orders", 1)]
+    assert FailureStore(link, "orders").read() == [ItemAttempts(3), ItemAttempts(7)]
+
+
 def test_failure_during_an_outage_is_written_afterwards() -> None:
     link = FaultyStore(FakeClock()).link()
     failures = FailureStore(link, "orders")
@@ -244,6 +283,21 @@ def test_exception_in_a_loop_is_distinguished_from_break(loop: Callable[[list[st
             loop(seen)
         assert "ValueError" in seen[0]
         assert "bad" in seen[0]
+
+
+def test_exception_in_a_loop_is_described_although_tracebacks_are_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: list[str] = []
+    monkeypatch.setattr(sys, "tracebacklimit", 0, raising=False)
+    with pytest.raises(ValueError, match="bad 0"):
+        raising(seen)
+    assert "ValueError" in seen[0]
+
+
+def test_exception_in_a_loop_is_noticed_although_its_source_cannot_be_read() -> None:
+    seen: list[str] = []
+    with pytest.raises(ValueError, match="bad 0"):
+        with_unreadable_source(raising)(seen)
+    assert ("shop.py" if sys.version_info < (3, 12) else "ValueError") in seen[0]
 
 
 def interrupted(seen: list[str]) -> None:

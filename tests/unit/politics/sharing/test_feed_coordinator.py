@@ -27,7 +27,7 @@ from politics.sharing.coordinator import Endpoint
 from politics.sharing.feeds.attempts import AttemptState, ItemAttempts
 from politics.sharing.feeds.coordinator import MAX_POSITION_BYTES, MAX_REASON_CHARS, FeedCoordinator
 from politics.sharing.feeds.failure_store import FailureStore
-from politics.sharing.feeds.iterables import FunctionSource, as_source
+from politics.sharing.feeds.iterables import FunctionSource, as_source, item_checksum
 from politics.sharing.feeds.position import CheckedPosition
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.feeds.streaming_table import StreamingTable
@@ -339,6 +339,13 @@ def test_failure_history_survives_renumbering() -> None:
         assert given == ["4", "5"]
     (history,) = FailureStore(open_register("memory://bad"), "numbers").read()
     assert (history.number, history.attempts, history.state) == (5, 2, AttemptState.RETRYING)
+
+
+def test_first_item_gets_a_checksum_after_a_start_that_read_nothing() -> None:
+    state = stored(FeedState(position=as_source([]).start))
+    with coordinator(lambda: ["a", "b"], state=state, store="memory://unread") as feeder:
+        until(lambda: feeder.status()["items"] == 2)
+        assert stored(feeder.state()).position.next_checksum == item_checksum("a")
 
 
 def positions_in(source: Any) -> list[Any]:

@@ -21,6 +21,7 @@ from politics import lines, rows
 from politics.sharing.feeds.iterables import REPLAY_ITEMS, as_source
 from politics.sharing.feeds.rows import collation_key
 from politics.sharing.feeds.sources import PERMANENT_ERROR_SECONDS, Source, SourceChanged, is_permanent_error
+from tests.support.awkward_errors import ApiError
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
 
@@ -404,6 +405,23 @@ def test_repaired_item_is_found_by_position() -> None:
     assert as_source(lambda: [*"abCdefgh"]).found_again(position, 0, newest) == "C"
 
 
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [("axbxcd", "axbXcd"), ("axxbcd", "axXbcd"), ("axbcdx", "axbcdX"), ("axbxcd", "axbXcde")],
+    ids=["middle", "adjacent", "last", "grown"],
+)
+def test_repaired_item_is_not_mistaken_for_an_equal_one(before: str, after: str) -> None:
+    positions = [each[1] for each in as_source([*before]).begin(None) if each]
+    position = positions[after.index("X") - 1]
+    assert as_source([*after]).found_again(position, 0, positions[-1]) == "X"
+
+
+def test_item_that_has_taken_the_place_of_a_removed_one_is_not_mistaken_for_it() -> None:
+    positions = [each[1] for each in as_source([*"abxcd"]).begin(None) if each]
+    with pytest.raises(LookupError):
+        as_source([*"abcde"]).found_again(positions[1], 0, positions[-1])
+
+
 def test_query_may_omit_finished_rows(shop: Path) -> None:
     source = rows(lambda: sqlite3.connect(shop), QUERY)
     found = [each for each in source.begin(source.start) if each]
@@ -505,3 +523,7 @@ def test_query_without_order_by_is_reported(caplog, order, warns):
     """Rows can be in order within every window and still be skipped, so the feed itself may not notice."""
     rows(lambda: None, f"SELECT id FROM t{uuid.uuid4().hex} WHERE id > ? {order} LIMIT ?")
     assert ("ORDER BY" in caplog.text) == warns
+
+
+def test_source_error_whose_getattr_raises_is_classified() -> None:
+    assert not is_permanent_error(ApiError(), 0, 1.0)
