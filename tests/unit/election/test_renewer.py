@@ -441,3 +441,19 @@ def test_outage_is_logged_although_the_previous_one_ended_without_a_renewal(own_
     world.renewer.renew_due()
     fail_next_renewal(world, world.leader("later"))
     assert "later: cannot renew" in own_log.text
+
+
+def test_renewal_goes_on_after_a_store_error_that_cannot_be_described(monkeypatch):
+    class DriverError(Exception):
+        def __repr__(self):
+            raise AttributeError("code")
+
+    def fail_once(_swaps):
+        monkeypatch.undo()
+        raise DriverError
+
+    world = World()
+    term = world.leader()
+    monkeypatch.setattr(term.register, "swap_many", fail_once)
+    world.live(2 * world.policy.ttl)
+    assert term.valid

@@ -1,10 +1,13 @@
 """The warning that a lock is lost."""
 
 import logging
+import threading
+from dataclasses import replace
 
 import pytest
 
 from election import Candidate, LeaseTerm, ask_to_resign
+from election.cell import read_record
 from election.locks.shared_lease import LockCandidate, NextWriterCandidate, SharedCandidate
 from election.testing import FaultyRegister
 from tests.support.fakes import NAME, World
@@ -15,9 +18,9 @@ def world() -> World:
     return World()
 
 
-def take(world: World, kind: type[Candidate], link: FaultyRegister) -> LeaseTerm:
+def take(world: World, kind: type[Candidate], link: FaultyRegister, name: str = NAME) -> LeaseTerm:
     renew_with = lambda _register, term: world.renewer.add(term)  # noqa: E731
-    term = kind(link, NAME, world.policy, clock=world.clock, renew_with=renew_with).attempt()
+    term = kind(link, name, world.policy, clock=world.clock, renew_with=renew_with).attempt()
     assert term is not None
     return term
 
@@ -55,3 +58,45 @@ def test_lock_that_survives_an_outage_and_is_released_on_request_is_not_lost(wor
     term.resign()
     world.live(2 * world.policy.ttl)
     assert losses(own_log) == []
+
+
+def run_renewer(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Act as the renewal thread until no lease is left."""
+    monkeypatch.setattr(world.clock, "wait", lambda _event, seconds: world.clock.advance(max(0, seconds)))
+    world.renewer._thread = threading.current_thread()
+    world.renewer._run()
+
+
+@pytest.mark.parametrize("has_other_lease", [True, False])
+def test_slow_warnings_are_all_logged_and_cost_no_other_lease(world, own_log, monkeypatch, has_other_lease):
+    link = world.store.link()
+    names = [f"{NAME} {number}" for number in range(30)]
+    for name in names:
+        take(world, LockCandidate, link, name)
+    world.clock.advance(world.policy.ttl)
+    other = world.leader("other", link) if has_other_lease else None
+    outlived = []
+
+    def log_slowly(record):
+        if record.args and record.args[0] in names:
+            world.clock.advance(world.policy.ttl / 10)
+            if other and record.args[0] == names[-1]:
+                outlived.append(other.valid)
+                other.resign()
+        return True
+
+    monkeypatch.setattr(logging.getLogger("election"), "filters", [log_slowly])
+    run_renewer(world, monkeypatch)
+    assert [message.partition(":")[0] for message in losses(own_log)] == names
+    assert outlived == [True] * has_other_lease
+
+
+def test_loss_is_logged_before_the_holder_hears_of_it(world, own_log, monkeypatch):
+    link = world.store.link()
+    term = take(world, LockCandidate, link)
+    logged_by_then = []
+    term.lost.subscribe(lambda: logged_by_then.append(len(losses(own_log))))
+    record, version = read_record(link, NAME)
+    assert link.swap(NAME, replace(record, holder="another", fence=term.fence + 1).encode(), version)
+    run_renewer(world, monkeypatch)
+    assert logged_by_then == [1]
