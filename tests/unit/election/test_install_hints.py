@@ -1,5 +1,7 @@
 """A store whose driver is too old says what to install."""
 
+import sys
+
 import pytest
 
 from election import BadStoreURL, open_register
@@ -35,3 +37,9 @@ def test_old_driver_gets_an_install_hint(install, store):
 def test_versions_are_compared_as_numbers(install, version):
     install("kazoo", version)
     assert install_hints._outdated("zookeeper") == ""
+
+
+def test_frozen_program_is_not_told_to_run_itself(monkeypatch):
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    monkeypatch.setattr(sys, "executable", "/opt/shop/shop")
+    assert install_hints._installer() == ["pip", "install"]

@@ -8,7 +8,7 @@ import pytest
 
 from election.clock import uptime
 from politics.runtime.outcome import JobKilled
-from politics.runtime.processes.deadline_guard import python_executable
+from politics.runtime.processes.process_tree import python_executable
 from politics.worker.isolated.process import RunProcess
 from politics.worker.isolated.program import make_request
 from tests.support.waiting import DEADLINE, until
