@@ -166,3 +166,14 @@ def test_errors_keep_attributes_and_notes(cls):
 def test_advice_for_an_array_is_tolist():
     with pytest.raises(CannotTravel, match="tolist"):
         CODEC.dumps(array.array("i", [1]))
+
+
+def test_advice_for_a_sparse_matrix_keeps_it_sparse():
+    class SparseMatrix:  # the methods of SciPy's
+        def toarray(self): ...
+
+        def tocoo(self): ...
+
+    with pytest.raises(CannotTravel, match="tocoo") as refused:
+        CODEC.dumps(SparseMatrix())
+    assert "toarray" not in str(refused.value)
