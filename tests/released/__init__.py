@@ -37,6 +37,7 @@ COMMITS = {
     "1.7.0": "232d8975",
     "1.8.0": "76fea284",
     "1.9.0": "603c84ff",
+    "1.9.1": "19c215db",
 }
 """The commit of each release, oldest first. Everywhere else, tests name a release by its version."""
 RELEASED = tuple(COMMITS)

@@ -7,9 +7,10 @@ import sys
 
 import pytest
 
-from tests.released import packages_of
+from politics import ShardWorker
+from tests.released import packages_of, releases_from
 from tests.support.processes import ROOT
-from tests.support.samples import record_of
+from tests.support.samples import load_sample, record_of
 from tests.support.waiting import DEADLINE
 
 OLD = "1.9.0"
@@ -78,3 +79,22 @@ def test_old_worker_still_learns_of_a_new_workers_death(own):
     own(NEW, "dies")
     assert own(OLD, "works") == [True]
     assert own(NEW, "works") == [False]
+
+
+@pytest.mark.parametrize("release", releases_from("1.9.1"))
+def test_stored_flag_reaches_the_next_owner(release, fake_store, fake_clock):
+    """`data/1.9.1/write.py` shows what the sample contains."""
+    flags = []
+
+    class Indexer(ShardWorker):
+        group = "index"
+        shards = 1
+
+        def perform(self, shard, term):
+            flags.append(term.takeover)
+            term.lost.wait()
+
+    load_sample(fake_store, release, "shard_takeover")
+    with Indexer():
+        fake_clock.advance(3)  # less than a lease, so this owner has seen no lease expire
+    assert flags == [True]
