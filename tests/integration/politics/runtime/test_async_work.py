@@ -45,6 +45,7 @@ class Events(list[Event]):
 
 
 @pytest.mark.parametrize("way", ["perform", "function", "partial", "object", "asyncio.run"])
+@pytest.mark.usefixtures("either_loop")
 def test_any_async_callable_is_awaited(old_store: str, way: str) -> None:
     seen, events = list[Term](), Events()
 
@@ -88,6 +89,7 @@ class Long(TokenWorker):
             self.ended.set()
 
 
+@pytest.mark.usefixtures("either_loop")
 def test_job_is_cancelled_on_stop(old_store: str) -> None:
     events = Events()
     worker = Long(store=old_store, on_event=events.append)
@@ -98,6 +100,7 @@ def test_job_is_cancelled_on_stop(old_store: str) -> None:
     assert not events.of("slot_done")
 
 
+@pytest.mark.usefixtures("either_loop")
 def test_job_is_cancelled_on_resign(old_store: str) -> None:
     with Long(store=old_store) as worker:
         until(worker.began.is_set)
@@ -107,6 +110,7 @@ def test_job_is_cancelled_on_resign(old_store: str) -> None:
         assert worker.cleaned == [True]
 
 
+@pytest.mark.usefixtures("either_loop")
 def test_job_is_cancelled_when_the_lease_expires() -> None:
     register, events = FaultyStore(SystemClock()).link(), Events()
     with Long(store=register, on_event=events.append, lease_ttl=1.0) as worker:
@@ -118,6 +122,7 @@ def test_job_is_cancelled_when_the_lease_expires() -> None:
         register.cut = False
 
 
+@pytest.mark.usefixtures("either_loop")
 def test_job_that_ignores_cancellation_holds_the_lease_for_grace(old_store: str) -> None:
     began, release = threading.Event(), threading.Event()
 
@@ -137,6 +142,7 @@ def test_job_that_ignores_cancellation_holds_the_lease_for_grace(old_store: str)
 
 
 @pytest.mark.parametrize("cancels", [True, False], ids=["cancels itself", "raises"])
+@pytest.mark.usefixtures("either_loop")
 def test_error_or_self_cancellation_is_a_failure(old_store: str, cancels: bool) -> None:
     events = Events()
 

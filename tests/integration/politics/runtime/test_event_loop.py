@@ -71,6 +71,7 @@ def jobs(store: str, *works: Callable[[Term], Any], lease_ttl: float = 0.5) -> S
 
 
 @pytest.mark.parametrize("kind", ["token", "two tokens", "scheduler", "buckets", "shards"])
+@pytest.mark.usefixtures("either_loop")
 def test_module_level_client_works_in_every_iteration(old_store: str, client: Client, kind: str) -> None:
 
     async def ask(*_: object) -> None:
@@ -188,6 +189,7 @@ def test_leftover_tasks_end_with_their_shard(old_store: str, library: Any) -> No
     assert left == [False]
 
 
+@pytest.mark.usefixtures("either_loop")
 def test_slot_waits_for_its_threads(old_store: str) -> None:
     release, began, valid = threading.Event(), threading.Event(), list[bool]()
 
@@ -210,6 +212,7 @@ def test_slot_waits_for_its_threads(old_store: str) -> None:
     assert valid == [True]
 
 
+@pytest.mark.usefixtures("either_loop")
 def test_blocked_loop_is_logged_and_keeps_the_lease(
     old_store: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -234,6 +237,7 @@ def test_blocked_loop_is_logged_and_keeps_the_lease(
     assert valid == [True]
 
 
+@pytest.mark.usefixtures("either_loop")
 def test_async_job_can_stop_its_worker(old_store: str) -> None:
     ended = threading.Event()
     worker = TokenWorker(**OPTIONS, store=old_store, group="stops", grace=3600.0)
@@ -293,6 +297,7 @@ def test_async_generators_are_closed_before_stop_returns(old_store: str) -> None
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt()], ids=repr)
+@pytest.mark.usefixtures("either_loop")
 def test_exiting_job_does_not_stop_other_jobs(old_store: str, error: BaseException) -> None:
     left, going = threading.Event(), list[bool]()
 
@@ -308,6 +313,7 @@ def test_exiting_job_does_not_stop_other_jobs(old_store: str, error: BaseExcepti
         until(lambda: going.count(True) > 2)
 
 
+@pytest.mark.usefixtures("either_loop")
 def test_forked_child_exits_with_the_job(old_store: str, tmp_path: Path) -> None:
     children = list[int]()
 

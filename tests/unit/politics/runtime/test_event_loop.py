@@ -3,10 +3,13 @@
 import asyncio
 import importlib
 import sys
+import zipfile
 
 import pytest
 
 from politics import Scheduler, ShardWorker, TokenWorker, exclusive
+from politics.runtime import stack
+from politics.runtime.mistakes.second_loop import WRONG_LOOP_HINT, add_wrong_loop_hint
 from politics.runtime.own_loop import run_isolated
 from politics.testing import FakeTerm
 
@@ -127,3 +130,89 @@ def test_tasks_of_an_installed_job_end_with_its_run_despite_a_decorator(fake_clo
     own, of_the_client = installed.tasks
     assert own.cancelled()
     assert not of_the_client.done()
+
+
+AGENT = """
+import functools
+
+
+def wrap(function):
+    return functools.wraps(function)(lambda *args, **options: function(*args, **options))
+
+
+def trace(job):
+    @functools.wraps(job)
+    async def traced():
+        return await job()
+
+    return traced
+"""
+
+
+@pytest.mark.parametrize("agent_name", ["ddtrace", "newrelic"])
+def test_monitoring_agent_does_not_change_whose_a_task_is(fake_clock, installed, tmp_path, monkeypatch, agent_name):
+    (tmp_path / f"{agent_name}.py").write_text(AGENT)
+    importlib.invalidate_caches()
+    agent = importlib.import_module(agent_name)
+    del sys.modules[agent_name]
+    monkeypatch.setattr(asyncio.BaseEventLoop, "create_task", agent.wrap(asyncio.BaseEventLoop.create_task))
+    TokenWorker(group="mail", iteration_length=3600).start(agent.trace(installed.without_term))
+    fake_clock.advance(20)
+    own, of_the_client = installed.tasks
+    assert own.cancelled()
+    assert not of_the_client.done()
+
+
+def test_zipped_program_keeps_only_the_tasks_of_its_libraries(fake_clock, tmp_path, monkeypatch, request):
+    with zipfile.ZipFile(tmp_path / "shop.pyz", "w") as archive:
+        archive.writestr("installed_shop.py", INSTALLED_APPLICATION)
+        archive.writestr("installed_client.py", INSTALLED_CLIENT)
+        archive.writestr("client-1.0.dist-info/RECORD", "installed_client.py,,\n")
+    monkeypatch.syspath_prepend(str(tmp_path / "shop.pyz"))
+    request.addfinalizer(stack._bundled_libraries.cache_clear)
+    shop = importlib.import_module("installed_shop")
+    del sys.modules["installed_shop"], sys.modules["installed_client"]
+
+    async def job():
+        await shop.without_term()
+
+    TokenWorker(group="mail", iteration_length=3600).start(job)
+    fake_clock.advance(20)
+    own, of_the_client = shop.tasks
+    assert own.cancelled()
+    assert not of_the_client.done()
+
+
+def wrong_loop_behind_another_error():
+    try:
+        raise RuntimeError("got Future attached to a different loop")
+    except RuntimeError as error:
+        raise OSError("another operation is in progress") from error
+
+
+def wrong_loop_in_aiohttp():
+    raise RuntimeError("Timeout context manager should be used inside a task")
+
+
+def two_queries_on_one_connection():
+    raise OSError("another operation is in progress")
+
+
+def nested_loop():
+    raise RuntimeError("asyncio.run() cannot be called from a running event loop")
+
+
+@pytest.mark.parametrize(
+    ("fail", "notes"),
+    [
+        (wrong_loop_behind_another_error, [WRONG_LOOP_HINT]),
+        (wrong_loop_in_aiohttp, [WRONG_LOOP_HINT]),
+        (two_queries_on_one_connection, []),
+        (nested_loop, []),
+    ],
+)
+def test_only_an_error_about_another_loop_gets_the_hint(fail, notes):
+    with pytest.raises((RuntimeError, OSError)) as caught:
+        fail()
+    add_wrong_loop_hint(caught.value)
+    assert getattr(caught.value, "__notes__", []) == notes
