@@ -1,4 +1,7 @@
-"""The first `perform` after an owner's death has `term.takeover`, and later ones do not. See `shard_ledger`."""
+"""Only the first `perform` after an owner's death has `term.takeover`, and a slow drain leaves no shard idle.
+
+See `shard_ledger`.
+"""
 
 from dataclasses import replace
 
@@ -37,3 +40,8 @@ def keep_the_flag_for_good(view, policy, now):
 def test_judge_notices_a_broken_rule(monkeypatch, broken_rule, keyword):
     monkeypatch.setattr(life_cycle, "is_takeover", broken_rule)
     assert any(keyword in fault for seed in QUICK_SEEDS for fault in judge(play(seed)).values())
+
+
+def test_judge_notices_a_stopping_worker_that_keeps_its_share(monkeypatch):
+    monkeypatch.setattr(life_cycle, "STOPPING_WEIGHT", 1.0)
+    assert any("idle" in fault for seed in QUICK_SEEDS for fault in judge(play(seed)).values())

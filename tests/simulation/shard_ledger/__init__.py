@@ -1,4 +1,4 @@
-"""The manual's promise to a shard's owner: after a worker's death, does `perform` learn that it has work to repair?
+"""Does `perform` learn of an owner's death, and is every shard served while a stopping worker drains slowly?
 
     python -m tests.simulation.shard_ledger FIRST_SEED COUNT
 

@@ -6,11 +6,12 @@ import random
 from unittest.mock import patch
 
 from politics import ShardWorker, Term
+from politics.runtime.daemon import life_cycle_of
 from politics.testing import Rehearsal
 from tests.simulation.ledger.timeline import LEASE_SECONDS, RECOVERY_SECONDS
 from tests.simulation.shard_ledger.judge import SHARDS, Line
 
-EVENTS = ("kill", "kill", "kill_and_replace", "join", "join", "stop", "replace", "rolling_deployment")
+EVENTS = ("kill", "kill", "kill_and_replace", "join", "join", "stop", "drain", "replace", "rolling_deployment")
 EVENTS_PER_SEED = 10
 MAX_WORKERS = 4
 HOOK_SECONDS = (0, 0.5, 2, 4)
@@ -19,6 +20,8 @@ FAILURE_RATES = (0, 0, 0.2)
 """How often a group's `on_assigned` and `perform` raise."""
 SETTLE_SECONDS = 90
 """Longer than a failover followed by the longest backoff."""
+STEADY_SECONDS = 8
+"""Longer than a member leaves a free shard to the others."""
 
 
 def play(seed: int) -> list[Line]:
@@ -40,12 +43,15 @@ class Mailer(ShardWorker):
 
     group = "mailer"
     shards = SHARDS
+    grace = 300
 
     def __init__(self, hosts: "Hosts", number: int) -> None:
         super().__init__()
         self.hosts = hosts
         self.number = number
         self.working = set[int]()
+        self.slow = set[int]()
+        """The shards whose jobs go on after `term.lost`, until they are taken out of this set."""
 
     def on_assigned(self, shard: int, term: Term) -> None:
         self.hosts.write(self, "assigned", shard)
@@ -60,6 +66,8 @@ class Mailer(ShardWorker):
             raise ConnectionError("the mail server is busy")
         self.working.add(shard)
         term.lost.wait()
+        while shard in self.slow:
+            self.hosts.wait(1, 4)
         self.working.remove(shard)
         if shard % 2:  # a job may either return or raise when it is asked to stop
             term.check()
@@ -137,6 +145,22 @@ class Hosts:
         if not self._workers:
             self._start()
 
+    def drain(self) -> None:
+        """Stop a process that is slow to finish some of its shards. The others must serve the rest meanwhile."""
+        worker = self._rng.choice(self._workers)
+        self._workers.remove(worker)
+        worker.slow = set(self._rng.sample(sorted(worker.working), min(len(worker.working), self._rng.randint(1, 3))))
+        life_cycle_of(worker).shut_down("asked to stop")  # `stop()` would wait for the jobs
+        if not self._workers or self._rng.random() < 0.5:
+            self.wait(0, LEASE_SECONDS)
+            self._start()
+        self._wait_until_steady([worker, *self._workers])
+        self.write(worker, "still drains")
+        if self._rng.random() < 0.3:
+            self._clock.pause(worker)
+            self.write(worker, "killed")
+        worker.slow.clear()
+
     def replace(self) -> None:
         self._replace(self._rng.choice(self._workers))
 
@@ -178,3 +202,17 @@ class Hosts:
         end = self._clock.now() + RECOVERY_SECONDS
         while self._clock.now() < end and not any(line.what == "assigned" for line in self._ledger[known:]):
             self._clock.advance(0.25)
+
+    def _wait_until_steady(self, workers: list[Mailer]) -> None:
+        """Let nothing fail, and wait until these workers have served all shards for `STEADY_SECONDS` on end."""
+        failure_rate = self._failure_rate
+        self._failure_rate = 0
+        steady_seconds = 0
+        for _ in range(SETTLE_SECONDS + STEADY_SECONDS):
+            self._clock.advance(1)
+            steady_seconds += 1
+            if sum(len(worker.working) for worker in workers) < SHARDS:
+                steady_seconds = 0
+            if steady_seconds == STEADY_SECONDS:
+                break
+        self._failure_rate = failure_rate

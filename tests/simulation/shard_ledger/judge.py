@@ -13,7 +13,8 @@ class Line:
         at: seconds since the start.
         process: the number of a process. A replacement has a new one.
         what: "assigned" and "revoked" from the hooks, "began" and "failed" from `perform`, or "killed" from the test.
-        shard: None for "killed".
+            The test also writes "still drains", once the others have had time to take a stopping process's shards.
+        shard: None for the test's lines.
         takeover: the `term.takeover` that `perform` began with.
     """
 
@@ -74,6 +75,8 @@ class _Shard:
             return "an owner had died since the last call"
         if line.what == "began" and line.takeover and not self.allows_takeover:
             return "no owner had died since the last call"
+        if line.what == "still drains" and self.call is None:
+            return "this shard lay idle"
         return None
 
     def follow(self, line: Line) -> None:

@@ -22,6 +22,7 @@ from politics.health.divided_work import format_ranges
 from politics.sharding import balance
 from politics.sharding.balance import (
     RESERVED,
+    STOPPING_WEIGHT,
     AskFor,
     HandOver,
     Owner,
@@ -72,6 +73,19 @@ def test_next_move_hands_over_takes_or_asks() -> None:
     assert next_move(["a", RESERVED, "a", "a"], two, "b", 0.0) == AskFor(0)
     assert next_move(["a", RESERVED], two, "b", 0.0) is None
     assert next_move("ab", {**two, "c": 1.0}, "c", 0.0) is None
+
+
+@given(st.integers(1, 1024), weights_of)
+def test_stopping_member_changes_nobodys_share(count: int, weights: dict[str, float]) -> None:
+    shares = fair_shares(count, weights | {"stopping": STOPPING_WEIGHT}, {"stopping": count})
+    assert shares == fair_shares(count, weights, {}) | {"stopping": 0}
+
+
+@pytest.mark.parametrize("draw", [0.0, 0.5, 0.99])
+def test_new_member_never_asks_a_stopping_one(draw: float) -> None:
+    weights = {"a": 1.0, "b": 1.0, "s": STOPPING_WEIGHT}
+    assert next_move("saaaas", weights, "b", draw) == AskFor(1 + int(4 * draw))
+    assert next_move("ssssaa", weights, "b", draw) is None
 
 
 class Group:
