@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from election import StoreUnavailable
+from election import Register, StoreUnavailable
 from election.register import Swap
 from election.stores.connections.ensemble import EnsembleSettings
-from election.stores.etcd import EtcdRegister
+from election.stores.etcd import EtcdRegister, logins
 from election.stores.etcd.connection import EtcdConnection
 from election.stores.etcd.generation import Generation
 from election.stores.etcd.operations import prefix_range
@@ -194,6 +194,46 @@ def test_expired_token_is_renewed(own_etcd: Etcd) -> None:
         assert register._holder.get().connection
         register._holder.get().connection._headers["Authorization"] = "unknown.1"
         assert register.swap("a", b"2", version) is not None
+
+
+def responds(register: Register) -> bool:
+    try:
+        register.read("a")
+    except StoreUnavailable:
+        return False
+    return True
+
+
+def test_member_that_answers_reads_but_not_logins_gets_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 1.0
+    monkeypatch.setattr(logins, "uptime", lambda: now)
+    with Etcd("--bcrypt-cost=4") as server, Proxy(server.port) as proxy:
+        enable_auth(server)
+        proxy.alter = lambda data: b"" if b"200 OK" in data or b'"token"' in data else data  # refusals still arrive
+        with client(f"etcd://root:secret@127.0.0.1:{proxy.port}") as register:
+            until(lambda: "overloaded" in str(read_error(register)), "a pause")
+            proxy.alter = bytes
+            now += logins.FIRST_PAUSE_SECONDS / 4
+            error = read_error(register)
+            assert "overloaded" in str(error)
+            assert not error.permanent
+
+            def responds_after_the_pause() -> bool:
+                nonlocal now
+                now += logins.LONGEST_PAUSE_SECONDS
+                return responds(register)
+
+            until(responds_after_the_pause)
+
+
+def test_member_that_hangs_gets_no_pause_and_only_one_login(etcd: Etcd) -> None:
+    with Proxy(etcd.port) as proxy, client(f"etcd://app:secret@127.0.0.1:{proxy.port}/hang?timeout=0.5") as register:
+        with proxy.holding(proxy.answers):
+            errors = [str(read_error(register)) for _ in range(3)]
+        assert not any("overloaded" in error for error in errors)
+        until(lambda: proxy.sent(b"/kv/txn") == 2, "two reads without a login")
+        until(lambda: proxy.sent(b"/auth/authenticate") == 1, "one login")
+        until(lambda: responds(register))
 
 
 def test_watch_notifies_the_changed_cell_and_survives_a_restart(etcd: Etcd) -> None:
