@@ -1,11 +1,9 @@
-"""When a slow or hung `on_lost` pages, according to the shipped alerts in promtool.
+"""When a slow or hung `on_lost` or `eligible` pages, according to the shipped alerts in promtool.
 
 Real workers run on the fake clock, and are scraped every 30 seconds.
 """
 
 import functools
-import json
-import subprocess
 import threading
 from dataclasses import dataclass, field
 
@@ -16,10 +14,9 @@ from politics import Group, StaticQueueWorker, TokenWorker
 from politics.health.local import local_report
 from politics.health.readiness import why_not_ready
 from politics.metrics import Metrics
-from tests.support.processes import ROOT
+from tests.support.alerts import SCRAPE_SECONDS, assert_pages, metrics_of, scrape, scrape_for
 
 GROUP = "mailer"
-SCRAPE_SECONDS = 30
 HANGS = 86400.0
 """The duration of a hook that returns only when its server responds again."""
 RECOVERY_MINUTE = 12
@@ -76,39 +73,6 @@ def start_worker(options, hook):
     return metrics
 
 
-def scrape(members):
-    """Return the value of each gauge, by its series in Prometheus's notation."""
-    values = {}
-    for instance, member in enumerate(members):
-        for name, labels, value in member.gauges():
-            text = ",".join(f'{key}="{label}"' for key, label in labels.items())
-            values[f'{name}{{{text},instance="{instance}"}}'] = f"{value:.0f}"
-    return values
-
-
-def assert_pages(folder, scrapes, minutes):
-    """Assert that `PoliticsNoLeader` fires at the end of exactly these minutes, and that no other alert does."""
-    inputs = [
-        {"series": series, "values": " ".join(values.get(series, "stale") for values in scrapes)}
-        for series in set().union(*scrapes)
-    ]
-    page = {"labels": '{alertname="PoliticsNoLeader",severity="critical"}', "value": 1}
-    queries = [
-        {
-            "expr": 'max by (alertname, severity) (ALERTS{alertstate="firing"})',
-            "eval_time": f"{60 * minute + SCRAPE_SECONDS}s",
-            "exp_samples": [page] if minute in minutes else [],
-        }
-        for minute in range(LAST_MINUTE)
-    ]
-    test = {"interval": f"{SCRAPE_SECONDS}s", "input_series": inputs, "promql_expr_test": queries}
-    rules = {"rule_files": [str(ROOT / "deploy/alerts.yaml")], "evaluation_interval": f"{SCRAPE_SECONDS}s"}
-    file = folder / "test.yaml"
-    file.write_text(json.dumps(rules | {"tests": [test]}))
-    done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
 @pytest.mark.parametrize("situation", SITUATIONS.values(), ids=SITUATIONS)
 def test_page_lasts_while_every_worker_misses_runs(situation, fake_clock, fake_store, tmp_path):
     server_responds = threading.Event()
@@ -135,3 +99,74 @@ def test_page_lasts_while_every_worker_misses_runs(situation, fake_clock, fake_s
 
     paging_minutes = range(situation.pages_from or RECOVERY_MINUTE, RECOVERY_MINUTE)
     assert_pages(tmp_path, scrapes, paging_minutes)
+
+
+class Archiver(TokenWorker):
+    """Hangs in `eligible` while its mount is dead."""
+
+    group, iteration_length, sticky = GROUP, 10, True
+
+    def __init__(self, clock, **options):
+        super().__init__(**options)
+        self.clock = clock
+        self.mount_responds = threading.Event()
+        self.mount_responds.set()
+
+    def eligible(self):
+        return self.clock.wait(self.mount_responds, HANGS)
+
+    def perform(self, term):
+        pass
+
+
+@pytest.fixture
+def archivers(fake_clock, fake_store):
+    """A leader, which releases its lease after a minute in `eligible`, and a standby."""
+    workers = [Archiver(fake_clock, time_limit=60), Archiver(fake_clock)]
+    for worker in workers:
+        worker.start()
+        fake_clock.advance(15)
+    yield workers
+    for worker in workers:
+        worker.mount_responds.set()
+
+
+def reasons(worker):
+    return [problem.reason for problem in local_report(worker, GROUP).problems]
+
+
+def test_standby_that_hangs_in_eligible_pages_only_once_the_leader_is_gone(archivers, fake_clock, tmp_path):
+    leader, standby = archivers
+    members = [metrics_of(worker, GROUP) for worker in archivers]
+    standby.mount_responds.clear()
+    scrapes = scrape_for(3, fake_clock, members)
+    assert (reasons(leader), reasons(standby)) == ([], ["impaired"])
+
+    leader.stop()
+    scrapes += scrape_for(2, fake_clock, members)
+    assert_pages(tmp_path, scrapes, [4])
+
+
+def test_leader_and_standby_that_hang_in_eligible_page_until_one_returns(archivers, fake_clock, tmp_path):
+    members = [metrics_of(worker, GROUP) for worker in archivers]
+    for worker in archivers:
+        worker.mount_responds.clear()
+    scrapes = scrape_for(4, fake_clock, members)
+
+    archivers[1].mount_responds.set()
+    fake_clock.advance(5)
+    scrapes += scrape_for(1, fake_clock, members)
+    assert_pages(tmp_path, scrapes, [2, 3])
+
+
+def test_pause_that_a_hanging_worker_saw_last_does_not_silence_the_page(archivers, fake_clock, tmp_path):
+    leader, standby = archivers
+    Group(GROUP).pause()
+    fake_clock.advance(5)
+    assert reasons(standby) == ["paused"]
+    standby.mount_responds.clear()
+    fake_clock.advance(5)
+    leader.stop()
+    Group(GROUP).resume()
+    fake_clock.advance(15)
+    assert_pages(tmp_path, scrape_for(2, fake_clock, [metrics_of(standby, GROUP)]), [1])
