@@ -210,7 +210,7 @@ def test_member_that_answers_reads_but_not_logins_gets_a_pause(monkeypatch: pyte
     with Etcd("--bcrypt-cost=4") as server, Proxy(server.port) as proxy:
         enable_auth(server)
         proxy.alter = lambda data: b"" if b"200 OK" in data or b'"token"' in data else data  # refusals still arrive
-        with client(f"etcd://root:secret@127.0.0.1:{proxy.port}") as register:
+        with client(f"etcd://root:secret@127.0.0.1:{proxy.port}?timeout=0.5") as register:
             until(lambda: "overloaded" in str(read_error(register)), "a pause")
             proxy.alter = bytes
             now += logins.FIRST_PAUSE_SECONDS / 4

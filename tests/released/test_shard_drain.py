@@ -48,11 +48,12 @@ class Indexer(ShardWorker):
 def test_old_peer_takes_and_keeps_all_the_other_shards(old_store, tmp_path):
     def holders():
         records = [record_of(old_store, f"index/{shard}") for shard in range(SHARDS)]
-        return [record.pid if record and record.state == "held" else None for record in records]
+        return [record.pid if record.state == "held" else None for record in records]
 
     env = os.environ | {"PYTHONPATH": str(packages_of("1.9.1"))}
     with Indexer(store=old_store) as worker:
         try:
+            until(lambda: len(worker.owned) == SHARDS)
             assert worker.draining.wait(DEADLINE)
             life_cycle_of(worker).shut_down("asked to stop")  # `stop()` would wait for the job
             command = [sys.executable, "-c", PEER, old_store]
