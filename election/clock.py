@@ -67,6 +67,15 @@ class SystemClock:
         return event.wait(max(0.0, min(seconds, threading.TIMEOUT_MAX)))
 
 
+def timeout_now() -> float:
+    """Return the time for the calling thread's timeouts. Never compare it with the times of a lease.
+
+    It differs from `SystemClock.now` only in a test, where it also counts this thread's waits in real time.
+    """
+    fake = current_fake_machine()
+    return fake.timeout_now() if fake else SystemClock().now()
+
+
 uptime: Callable[[], float] = partial(time.clock_gettime, CLOCK_ID) if CLOCK_NAME else time.monotonic
 """A faster `SystemClock.now` that `politics.testing` does not override."""
 

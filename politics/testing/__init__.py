@@ -7,7 +7,8 @@ docs/testing.md.
 Workers run their real code on real threads, but only while the test advances the clock.
 """
 
-# Start reading at `rehearsal`, then `turns`, which schedules the threads. `idle` is behind `fast_forward`.
+# Start reading at `rehearsal`, then `turns`, which schedules the threads. `idle` is behind `fast_forward`, and
+# `real_time` behind the locks of async tests and test clients.
 
 from politics.testing.fake_term import FakeTerm
 from politics.testing.rehearsal import Rehearsal, TwoWorkers, WorkerStore

@@ -3,6 +3,9 @@
 All waiting in the library goes through a clock. Waiting on this one ends the thread's turn, and the clock gives the
 next turn to the thread that is due first. Nothing runs while the test makes its assertions, so tests are deterministic.
 These are real threads rather than greenlets because a user's job may run any code.
+
+Only the test's thread moves the clock. A test client runs the application on *other threads*, for which the test waits
+without advancing the clock. Those threads wait in real time: see `real_time`.
 """
 
 from __future__ import annotations
@@ -16,7 +19,9 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime
 from typing import Any
 
+from election.clock import uptime
 from election.durations import Duration, total_seconds
+from election.runtime.greenlets import in_event_loop
 from election.testing import FakeClock
 from politics.runtime.loggers import guarded_logger
 from politics.runtime.stack import frame_of, package_of
@@ -31,6 +36,8 @@ DEBUGGER_PACKAGES = {"bdb", "pdb", "_pydevd_bundle"}
 """ipdb and pudb are built on the first, and the debuggers of PyCharm and VS Code on the last."""
 MIN_WAIT_SECONDS = 1e-6
 """The shortest fake wait. Without it, a loop that waits for 0 seconds would freeze the clock forever."""
+LONGEST_CHECK_SECONDS = 0.02
+"""The longest real time between the checks of a thread that waits for either of two things."""
 
 
 class Baton:
@@ -52,6 +59,12 @@ class Baton:
         return True
 
 
+class RealWaits(threading.local):
+    """How long the current thread has waited in real time instead of on the fake clock."""
+
+    seconds = 0.0
+
+
 class TurnThread(threading.Thread):
     """A thread that runs only when `clock` gives it a turn. The turn ends when the thread waits on that clock."""
 
@@ -69,6 +82,7 @@ class TurnThread(threading.Thread):
         """The test's thread releases it to start a turn."""
         self._yielded = Baton()
         """This thread releases it to end the turn."""
+        self._has_run = False
         self._exited = threading.Event()
 
     def start(self) -> None:
@@ -77,7 +91,8 @@ class TurnThread(threading.Thread):
         super().start()
 
     def run(self) -> None:
-        self._turn.acquire()
+        self._await_turn()
+        self._has_run = True
         try:
             if not self.clock.closed:
                 super().run()
@@ -86,12 +101,20 @@ class TurnThread(threading.Thread):
                 raise
         finally:
             self._exited.set()
-            self._yielded.release()
+            self._yield_turn()
 
     def join(self, timeout: float | None = None) -> None:
-        """Advance the clock until the thread exits, for at most `timeout` seconds."""
+        """Advance the clock until the thread exits, for at most `timeout` seconds.
+
+        A caller that cannot advance the clock returns as soon as the thread needs simulated time to pass.
+        """
         seconds = math.inf if timeout is None else timeout
-        self.clock.wait(self._exited, seconds)
+        if not self._has_run and (in_event_loop() or not self.clock._schedules_caller()):
+            self.until = -math.inf  # go first, or a lifespan that stops one idle worker would start another's jobs
+        if self.clock._schedules_caller():
+            self.clock.wait(self._exited, seconds)
+        else:
+            self.clock._finish_without_advancing(self, seconds)
 
     def due(self) -> float:
         """Return the time at which the thread can continue."""
@@ -125,7 +148,13 @@ class TurnThread(threading.Thread):
 
     def end_turn(self) -> None:
         """Yield to the test's thread, and block until the next turn. Called from this thread."""
+        self._yield_turn()
+        self._await_turn()
+
+    def _yield_turn(self) -> None:
         self._yielded.release()
+
+    def _await_turn(self) -> None:
         self._turn.acquire()
 
 
@@ -152,6 +181,11 @@ class WorkerClock(FakeClock):
         """The first exception of a job that `advance` has yet to raise."""
         self.closed = False
         self._test_thread = threading.current_thread()
+        self._giving_turns = threading.RLock()
+        """Held by the thread that hands out turns, which is nearly always the test's."""
+        self._standstill = threading.RLock()
+        """Held to move the clock, or to take a thread from `waiting`. Whoever holds it keeps others from doing so."""
+        self._real_waits = RealWaits()
         self._started_at = self.now()
         self._paused: dict[int, object] = {}
         self._new_skipper: Callable[[float], Callable[[], None]] | None = None
@@ -206,9 +240,11 @@ class WorkerClock(FakeClock):
             return
         until = self.now() + max(MIN_WAIT_SECONDS, seconds)
         skip_idle_time = self._new_skipper(until)
-        while thread := self._advance_to_next_thread(until):
-            thread.take_turn()
-            skip_idle_time()
+        with self._giving_turns:
+            while thread := self._advance_to_next_thread(until):
+                thread.take_turn()
+                with self._standstill:
+                    skip_idle_time()
         self.raise_job_error()
 
     def _jump(self, seconds: float) -> None:
@@ -260,13 +296,16 @@ class WorkerClock(FakeClock):
         current = threading.current_thread()
         until = self.now() + max(MIN_WAIT_SECONDS, seconds)
         if current is self._test_thread:  # it waits by giving turns to the workers
-            while not event.is_set():
-                thread = self._advance_to_next_thread(until)
-                if thread is None:
-                    break
-                thread.take_turn()
-        elif not isinstance(current, TurnThread):
-            event.wait(min(seconds, threading.TIMEOUT_MAX))  # threads started by user code wait in real time
+            with self._giving_turns:
+                while not event.is_set():
+                    thread = self._advance_to_next_thread(until)
+                    if thread is None:
+                        break
+                    thread.take_turn()
+        elif not isinstance(current, TurnThread):  # threads started by user code wait in real time
+            started_at = uptime()
+            event.wait(min(seconds, threading.TIMEOUT_MAX))
+            self._real_waits.seconds += uptime() - started_at
         elif not event.is_set():  # a worker waits by ending its turn
             if not self.closed:
                 current.event = event
@@ -279,16 +318,51 @@ class WorkerClock(FakeClock):
 
     def _advance_to_next_thread(self, until: float) -> TurnThread | None:
         """Advance to the next runnable thread and return it, or advance to `until` and return None."""
-        awake = [thread for thread in self.waiting if not self.is_paused(thread.owner)]
-        thread = min(awake, key=TurnThread.due, default=None)
-        due = thread.due() if thread else math.inf
-        if due == until == math.inf:
-            raise RuntimeError("Deadlock: this wait has no timeout, and no worker is left to end it")
-        super().advance(min(due, until) - self.now())
-        if thread is None or due > until:
-            return None
-        self.waiting.remove(thread)
-        return thread
+        with self._standstill:
+            awake = [thread for thread in self.waiting if not self.is_paused(thread.owner)]
+            thread = min(awake, key=TurnThread.due, default=None)
+            due = thread.due() if thread else math.inf
+            if due == until == math.inf:
+                raise RuntimeError("Deadlock: this wait has no timeout, and no worker is left to end it")
+            super().advance(min(due, until) - self.now())
+            if thread is None or due > until:
+                return None
+            self.waiting.remove(thread)
+            return thread
+
+    def _schedules_caller(self) -> bool:
+        """Return whether the calling thread waits in simulated time."""
+        current = threading.current_thread()
+        return current is self._test_thread or isinstance(current, TurnThread)
+
+    def _finish_without_advancing(self, thread: TurnThread, seconds: float) -> None:
+        """Let a stopping worker's `thread` run until it exits or needs time to pass. For the other threads.
+
+        While the test is advancing the clock, wait for the thread instead, for at most `seconds` of real time.
+        """
+        deadline = uptime() + seconds
+        while not self._giving_turns.acquire(blocking=False):
+            if thread._exited.wait(LONGEST_CHECK_SECONDS) or uptime() >= deadline:
+                return
+        try:
+            while not thread._exited.is_set() and (ready := self._pop_ready_thread(thread.owner)):
+                ready.take_turn()
+        finally:
+            self._giving_turns.release()
+
+    def _pop_ready_thread(self, worker: object) -> TurnThread | None:
+        """Return a thread of `worker` that is due now, or any that was woken, such as the shared event loop's."""
+        with self._standstill:
+            for thread in self.waiting:
+                is_due = thread.owner is worker and thread.due() <= self.now()
+                if (is_due or thread.event.is_set()) and not self.is_paused(thread.owner):
+                    self.waiting.remove(thread)
+                    return thread
+        return None
+
+    def _pop_last_thread(self) -> TurnThread | None:
+        with self._standstill:
+            return self.waiting.pop() if self.waiting else None
 
     def close(self) -> None:
         """Make every waiting thread exit. Their workers would log that as a failure, so they are silenced."""
@@ -300,8 +374,9 @@ class WorkerClock(FakeClock):
         log = guarded_logger("politics")
         log.addFilter(is_from_other_thread)
         try:
-            while self.waiting:
-                self.waiting.pop().take_turn()
+            with self._giving_turns:
+                while thread := self._pop_last_thread():
+                    thread.take_turn()
         finally:
             log.removeFilter(is_from_other_thread)
 
