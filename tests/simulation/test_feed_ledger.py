@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.feed_ledger.hosts import play
 from tests.simulation.feed_ledger.judge import describe, judge
-from tests.simulation.feed_ledger.story import SOURCES, Attempt, Plan, Story, plan_for
+from tests.simulation.feed_ledger.story import SOURCES, Attempt, Event, Plan, Story, plan_for
 from tests.simulation.ledger.plans import Step
 
 QUICK_SEEDS = [*range(len(SOURCES)), 1038]
@@ -56,3 +56,18 @@ def test_judge_finds_a_broken_promise(outcomes, keyword):
     ledger = [Attempt(0, 1, start, start + 0.5, outcome) for start, outcome in enumerate(outcomes)]
     (fault,) = judge(Story(ONE_HOST, item_count=1, ledger=ledger))
     assert keyword in fault
+
+
+@pytest.mark.parametrize(
+    ("attempts", "kinds", "skipped"),
+    [
+        (1, ["crash", "long_outage"], [1]),
+        (2, ["crash", "long_outage"], [0, 1]),
+        (1, ["long_outage", "crash"], [0, 1]),
+        (1, ["restart_one", "long_outage"], [0, 1]),
+    ],
+)
+def test_judge_excuses_only_the_next_item_of_a_crash_that_a_loss_of_data_follows(attempts, kinds, skipped):
+    events = [Event(kind, start, start + 0.5, kind == "long_outage", {1}, {1}) for start, kind in enumerate(kinds)]
+    story = Story(replace(ONE_HOST, attempts=attempts), item_count=2, events=events)
+    assert judge(story) == [f"item {item} was skipped" for item in skipped]

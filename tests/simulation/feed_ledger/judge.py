@@ -14,6 +14,8 @@ def judge(story: Story) -> list[str]:
     faults = list(story.errors)
     for item in range(story.item_count):
         attempts = [attempt for attempt in story.ledger if attempt.item == item]
+        if not attempts and _may_be_forgotten_unstarted(story, item):
+            continue
         for check in (_is_lost, _is_repeated, _is_retried_wrongly, _exceeds_attempts):
             if fault := check(story, attempts):
                 faults.append(f"item {item} {fault}")
@@ -32,6 +34,18 @@ def _is_lost(story: Story, attempts: list[Attempt]) -> str:
     is_done = any(attempt.outcome == "done" for attempt in attempts)
     may_be_forgotten = any(event.loses_data and event.end > last.start for event in story.events)
     return "" if is_done or may_be_forgotten else "is neither done nor a dead letter"
+
+
+def _may_be_forgotten_unstarted(story: Story, item: int) -> bool:
+    """A crash counts as an attempt, even just before the item starts. The store can then lose that dead letter."""
+    if story.plan.attempts > 1:
+        return False
+    for crash in (event for event in story.events if event.kind == "crash"):
+        started = [attempt.item for attempt in story.ledger if attempt.start <= crash.start]
+        was_next = item == max(started, default=-1) + 1
+        if was_next and any(event.loses_data and event.start > crash.start for event in story.events):
+            return True
+    return False
 
 
 def _is_repeated(story: Story, attempts: list[Attempt]) -> str:
