@@ -1,5 +1,6 @@
 """The checks for mistakes in a job find none in the examples."""
 
+import os
 import re
 import sys
 from pathlib import Path
@@ -12,6 +13,15 @@ from tests.support.waiting import DEADLINE
 
 DEFINES_JOBS = re.compile(r"^\w+ = Scheduler\(|^class \w+\((Token|StaticQueue|Shard)Worker\)", re.MULTILINE)
 EXAMPLES = [path for path in sorted(ROOT.glob("examples/**/*.py")) if DEFINES_JOBS.search(path.read_text())]
+ASGI_EXAMPLES = [path for path in sorted(ROOT.glob("examples/**/*.py")) if "\napp = FastAPI(" in path.read_text()]
+
+ENTER_LIFESPAN = """
+import runpy, sys
+from fastapi.testclient import TestClient
+
+with TestClient(runpy.run_path(sys.argv[1])["app"]):
+    pass
+"""
 
 START_WORKERS = """
 import importlib, logging, os, sys
@@ -61,3 +71,23 @@ def test_mistake_in_an_example_would_be_noticed(tmp_path: Path) -> None:
         "from politics import Scheduler\njobs = Scheduler('shop')\n@jobs.every(60)\ndef report(since=None): ...\n"
     )
     assert "WARNING" in start_workers(example, tmp_path)
+
+
+def enter_lifespan(path: Path, store: str, cwd: Path) -> str:
+    """Start and stop an application, and return its log. Under the fake clock, no start warns of a second loop."""
+    command = [sys.executable, "-c", ENTER_LIFESPAN, str(path)]
+    environment = os.environ | {"POLITICS_STORE": store}
+    done = warm.run(command, cwd=cwd, env=environment, capture_output=True, text=True, timeout=DEADLINE)
+    assert done.returncode == 0, done.stderr
+    return str(done.stderr)
+
+
+@pytest.mark.parametrize("path", ASGI_EXAMPLES, ids=lambda path: str(path.relative_to(ROOT)))
+def test_application_is_not_warned_of_a_second_loop(path: Path, old_store: str, tmp_path: Path) -> None:
+    assert "in_own_loop" not in enter_lifespan(path, old_store, tmp_path)
+
+
+def test_second_loop_in_an_example_would_be_noticed(old_store: str, tmp_path: Path) -> None:
+    example = tmp_path / "mistake.py"
+    example.write_text((ROOT / "examples/web/fastapi_shop.py").read_text().replace(".in_current_loop()", ""))
+    assert "in_own_loop" in enter_lifespan(example, old_store, tmp_path)

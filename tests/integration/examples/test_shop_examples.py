@@ -17,7 +17,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from election import look, open_register
 from tests.support.commands import politics
-from tests.support.processes import ROOT, Process, free_port, running
+from tests.support.processes import ROOT, Process, free_port, run, running
+from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.nightly
@@ -89,6 +90,8 @@ def test_recipe(framework: str, store: str, tmp_path: Path, monkeypatch: pytest.
     if framework == "django":
         django("migrate")  # its system checks import the jobs
         assert not (tmp_path / "leases.db").exists(), "a management command must not start the jobs"
+    if framework == "fastapi":
+        run(sys.executable, "fastapi_shop.py", cwd=Path.cwd())
     with serving(command.format(port=port)) as server:
         until(lambda: get(port, "/jobs/health"), "healthy jobs")
         until(lambda: politics("trigger", JOB, "--wait", DEADLINE).status == 0, "a run")
@@ -108,8 +111,26 @@ def test_recipe(framework: str, store: str, tmp_path: Path, monkeypatch: pytest.
     output = server.result()[1]
     assert output.count("sent the support report") == 2, "the shutdown waits for the job"
     assert "was interrupted" not in output
+    assert "in_own_loop" not in output, "no warning of a second event loop"
     history = politics("history", JOB, "--json").out
     assert history.count(json.dumps("done")) == 2
+
+
+def test_fastapi_job_and_handlers_share_postgresql(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(WEB)
+    port = free_port()
+    with PostgreSQLServer() as database:
+        monkeypatch.setenv("DATABASE_URL", f"postgresql+asyncpg://postgres@{database.address}/postgres")
+        run(sys.executable, "fastapi_shop.py", cwd=WEB)
+        with serving(SERVERS["fastapi"][1].format(port=port)) as server:
+            until(lambda: get(port, "/jobs/health"), "healthy jobs")
+            for total in (5, 10):
+                for _ in range(5):
+                    url = f"http://127.0.0.1:{port}/orders/apple"
+                    httpx.post(url, timeout=DEADLINE, trust_env=False).raise_for_status()
+                until(lambda: politics("trigger", JOB, "--wait", DEADLINE).status == 0, "a run")
+                server.line(f"sent the support report on {total} orders")
+        assert database.sql("SELECT count(*) FROM orders") == [(10,)]
 
 
 def test_django_jobs_run_as_a_separate_process(store: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
