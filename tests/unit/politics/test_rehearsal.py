@@ -357,10 +357,11 @@ def test_documented_examples_pass_in_a_fresh_pytest(tmp_path: Path) -> None:
     for number, block in enumerate(examples):
         (tmp_path / f"test_{number}.py").write_text(block)
     shutil.copytree(ROOT / "examples/shop/shop", tmp_path / "shop")
+    shutil.copy(ROOT / "examples/web/fastapi_shop.py", tmp_path)
     # A separate base directory, because concurrent pytest runs race to clean up the shared one.
     command = [sys.executable, "-m", "pytest", "-W", "error", "--basetemp", tmp_path / "temp", tmp_path]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
-    assert "10 passed" in done.stdout, done.stdout + done.stderr
+    assert "11 passed" in done.stdout, done.stdout + done.stderr
 
 
 def test_plugin_has_the_documented_name(request: pytest.FixtureRequest) -> None:
