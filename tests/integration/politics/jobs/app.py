@@ -48,7 +48,7 @@ def hang() -> None:
     time.sleep(600)
 
 
-@jobs.task(retries=0, timeout=0.2)
+@jobs.task(retries=0, timeout=3)  # on a busy host, a shorter one could pass before the task has started
 async def ignore_timeout() -> None:
     while True:
         with contextlib.suppress(asyncio.CancelledError):
