@@ -24,7 +24,15 @@ from election.runtime.forks import ProcessLocal
 from election.runtime.greenlets import join_thread
 from election.runtime.loggers import warn_once
 from election.runtime.overrides import FakeMachine, current_fake_machine
-from politics.runtime.event_loop import CLOSE_TIMEOUT_SECONDS, Call, JobExecutor, JobLoop, Run, call_soon, current_run
+from politics.runtime.event_loop import (
+    CLOSE_TIMEOUT_SECONDS,
+    JobExecutor,
+    JobLoop,
+    LoopCall,
+    LoopRun,
+    call_soon,
+    current_run,
+)
 from politics.runtime.life_cycle import LifeCycle, current_life_cycle
 from politics.runtime.loggers import guarded_logger
 from politics.runtime.mistakes.second_loop import add_wrong_loop_hint
@@ -56,7 +64,7 @@ def run_isolated(work: Coroutine[Any, Any, object], term: WorkTerm) -> object:
     return run.result()
 
 
-class _OwnRun(Run):
+class _OwnRun(LoopRun):
     """A run whose tasks end with it. The arguments are those of `JobLoop.run_job`."""
 
     def __init__(self, work: Coroutine[Any, Any, object], term: WorkTerm, stays: bool, package: str) -> None:
@@ -275,10 +283,10 @@ class OwnLoop(JobLoop):
         if self._closing:
             self._loop.stop()
 
-    def _make_run(self, work: Coroutine[Any, Any, object], term: WorkTerm, stays: bool, package: str) -> Run:
+    def _make_run(self, work: Coroutine[Any, Any, object], term: WorkTerm, stays: bool, package: str) -> LoopRun:
         return _OwnRun(work, term, stays, package)
 
-    def _complete(self, call: Call) -> object:
+    def _complete(self, call: LoopCall) -> object:
         SystemClock().wait(self._started, math.inf)
         if self._failure:
             call.work.close()
@@ -292,7 +300,7 @@ class OwnLoop(JobLoop):
             add_wrong_loop_hint(error)
             raise
 
-    def _start(self, call: Call, life_cycle: LifeCycle) -> None:
+    def _start(self, call: LoopCall, life_cycle: LifeCycle) -> None:
         task = self._loop.create_task(call.perform())
         self._tasks[task] = life_cycle
         task.add_done_callback(self._tasks.pop)
