@@ -92,6 +92,8 @@ def work(
         raise typer.BadParameter("--processes cannot be combined with --concurrency: each process runs one job")
     if processes and not hasattr(os, "killpg"):
         raise typer.BadParameter("--processes needs Linux or macOS. On Windows, start this command several times")
+    if processes and getattr(sys, "frozen", False):  # e.g. PyInstaller, where `sys.executable` is the application
+        raise typer.BadParameter("--processes needs a Python interpreter. Start a frozen program several times instead")
     path = list(sys.path)  # before the application changes it
     names = None
     if queues and any(queues):

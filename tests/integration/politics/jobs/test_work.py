@@ -288,3 +288,9 @@ def test_invalid_arguments_are_rejected(site: Site, monkeypatch: pytest.MonkeyPa
         with pytest.raises(typer.BadParameter) as caught:
             work(target, **options)  # type: ignore[arg-type]
         assert message in str(caught.value)
+
+
+def test_frozen_program_does_not_start_copies_of_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    with pytest.raises(typer.BadParameter, match="frozen"):
+        work("tests.integration.politics.jobs.app:jobs", processes=2)
