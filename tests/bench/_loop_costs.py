@@ -1,7 +1,7 @@
 """A process of `application_loop`. It runs empty async jobs in its own event loop, and prints their cost as JSON.
 
 Its arguments are the scheduler (`politics` or `APScheduler`), the store's URL, and the numbers of jobs, of runs to
-measure, and of idle tasks. Every job is due each second.
+measure, and of idle tasks. An optional last one names the method of `Runs` to use as the job. It is due each second.
 """
 
 import asyncio
@@ -31,6 +31,11 @@ class Runs:
         self._left -= 1
         if self._left == 0:
             self._enough.set()
+
+    async def job_with_callback(self) -> None:
+        """Leave a copy of the context behind, as a job does when it opens a pooled connection."""
+        asyncio.get_running_loop().call_soon(lambda: None)
+        await self.job()
 
     async def wait_for(self, count: int) -> None:
         self._left = count
@@ -65,11 +70,11 @@ def live_memory_blocks() -> int:
     return sys.getallocatedblocks()
 
 
-async def measure(scheduler: str, url: str, job_count: int, run_count: int, idle_count: int) -> dict[str, float]:
+async def measure(scheduler: str, url: str, job_count: int, run_count: int, idle_count: int, job: str) -> dict:
     runs = Runs()
     idle_tasks = [asyncio.create_task(asyncio.Event().wait()) for _ in range(idle_count)]
     running = {"politics": politics, "APScheduler": apscheduler}[scheduler]
-    async with running(runs.job, job_count, url):
+    async with running(getattr(runs, job), job_count, url):
         await runs.wait_for(WARM_UP_TICKS * job_count)
         blocks_before = live_memory_blocks()
         cpu_before = time.thread_time()
@@ -82,5 +87,6 @@ async def measure(scheduler: str, url: str, job_count: int, run_count: int, idle
 
 
 if __name__ == "__main__":
-    scheduler, url, *counts = sys.argv[1:]
-    print(json.dumps(asyncio.run(measure(scheduler, url, *map(int, counts)))))
+    scheduler, url, *counts = sys.argv[1:6]
+    [job] = sys.argv[6:] or ["job"]
+    print(json.dumps(asyncio.run(measure(scheduler, url, *map(int, counts), job))))

@@ -2,7 +2,7 @@
 
 Only the CPU time of the loop's own thread counts. `bursts` measures the whole process.
 
-Before Python 3.12, a run does not search for leftover tasks, so idle tasks cost it nothing. To measure that search:
+If anything keeps a run's context, the run searches all tasks for leftovers. That search needs Python 3.12 or later:
 
     make .venv/3.15/installed && .venv/3.15/bin/python -m tests.bench application_loop
 """
@@ -24,27 +24,28 @@ IDLE_TASKS = sized(10_000, 10)
 PATIENCE_SECONDS = 600
 
 
-def measure(scheduler: str, runs: int, idle_tasks: int = 0) -> dict[str, float]:
+def measure(scheduler: str, runs: int, idle_tasks: int = 0, job: str = "job") -> dict[str, float]:
     """Measure in a new process, on a new store."""
     with memcached() as port:
         url = f"memcached://127.0.0.1:{port}"
         with contextlib.closing(open_register(url)) as register:
             free(register, *(f"{GROUP}/job-{number}" for number in range(JOBS)))
-        arguments = map(str, (scheduler, url, JOBS, runs, idle_tasks))
+        arguments = map(str, (scheduler, url, JOBS, runs, idle_tasks, job))
         output = run(sys.executable, "-m", "tests.bench._loop_costs", *arguments, cwd=ROOT, seconds=PATIENCE_SECONDS)
     return json.loads(output)
 
 
-def cpu_row(what: str, idle_tasks: int, aim: str) -> Row:
-    ours = measure("politics", RUNS, idle_tasks)["cpu_ms"]
-    theirs = measure("APScheduler", RUNS, idle_tasks)["cpu_ms"]
+def cpu_row(what: str, idle_tasks: int, job: str = "job", aim: str = "") -> Row:
+    ours = measure("politics", RUNS, idle_tasks, job)["cpu_ms"]
+    theirs = measure("APScheduler", RUNS, idle_tasks, job)["cpu_ms"]
     return f"{what} / APScheduler", f"{ours:.0f} ms / {theirs:.0f} ms", f"{ours / theirs:.1f}", aim
 
 
 def rows() -> Iterator[Row]:
     python = f"Python {sys.version_info.major}.{sys.version_info.minor}"
-    yield cpu_row(f"{RUNS:,} async runs, CPU of the application's loop, {python}", 0, "<= 3")
-    yield cpu_row(f"the same beside {IDLE_TASKS:,} idle tasks", IDLE_TASKS, "")
+    yield cpu_row(f"{RUNS:,} async runs, CPU of the application's loop, {python}", 0, aim="<= 3")
+    yield cpu_row(f"the same beside {IDLE_TASKS:,} idle tasks", IDLE_TASKS)
+    yield cpu_row("the same, if each run leaves a callback behind", IDLE_TASKS, "job_with_callback")
 
     memory = measure("politics", 2 * RUNS)
     before, after = memory["blocks_before"], memory["blocks_after"]
