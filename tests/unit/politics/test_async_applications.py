@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,8 +11,10 @@ import pytest
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 
+from election.clock import uptime
 from politics import Lock, NotElected, ReadWriteLock, Scheduler, Semaphore, TokenWorker
 from politics.testing import Rehearsal
+from tests.support.waiting import DEADLINE
 
 BRIEF = 0.05
 HOUR = 3600
@@ -123,7 +126,22 @@ def test_client_that_is_older_than_the_test_uses_the_fake_store(path):
             assert client.get(path).json() == "busy"
 
 
-def test_older_thread_uses_the_fake_store_only_for_the_tests_calls():
+def test_request_does_not_end_the_term_of_a_real_worker():
+    worker = TokenWorker(group="real", store="memory://real", lease_ttl=HOUR, announce=False)
+    terms = queue.SimpleQueue()
+    with ThreadPoolExecutor(1) as pool:
+        worker.start(lambda term: terms.put(term) or term.lost.wait())
+        try:
+            term = pool.submit(terms.get, timeout=DEADLINE).result()
+            with Rehearsal() as test:
+                test.clock.advance(uptime() + 2 * HOUR)
+                assert pool.submit(contextvars.copy_context().run, lambda: term.valid).result()
+        finally:
+            worker.stop()
+
+
+def test_older_thread_uses_the_fake_store_only_for_the_tests_calls(monkeypatch):
+    monkeypatch.setattr("politics.testing.rehearsal.started_life_cycles", list)  # whatever earlier tests have left
     lock = Lock("stock", store="memory://")
     with ThreadPoolExecutor(1) as pool:
         pool.submit(int).result()
