@@ -286,3 +286,14 @@ def test_guide_to_django(app: Application, apples: Callable[[], list[int]]) -> N
         with pytest.raises(StaleFence):
             page.save_count(39, fence=7)
     assert apples() == [25]
+
+
+@each(lambda dialect, kind: kind == "Django")
+def test_djangos_cursor_is_refused_with_advice_to_pass_the_connection(app: Application) -> None:
+    app.prepare()
+    with (
+        app.open() as handle,
+        handle.connection.cursor() as cursor,
+        pytest.raises(BadPolicy, match="Pass the connection"),
+    ):
+        app.guard.check(cursor, 7)
