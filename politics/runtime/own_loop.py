@@ -65,7 +65,7 @@ def run_isolated(work: Coroutine[Any, Any, object], term: WorkTerm) -> object:
 
 
 class _OwnRun(LoopRun):
-    """A run whose tasks end with it. The arguments are those of `JobLoop.run_job`."""
+    """A run whose tasks end with it. See `JobLoop.run_job` for the arguments."""
 
     def __init__(self, work: Coroutine[Any, Any, object], term: WorkTerm, stays: bool, package: str) -> None:
         super().__init__(work, term)

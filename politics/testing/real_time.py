@@ -15,7 +15,7 @@ class SelfStartingThread(TurnThread):
     """A thread that takes its own turn once its wait has ended in real time.
 
     While the test advances the clock, the thread gets its turns like any other. During a turn that it has taken itself,
-    the clock stands still, so a lease that it wins cannot expire before it has a renewer.
+    the clock cannot advance, so a lease that it wins cannot expire before it has a renewer.
     """
 
     _has_own_turn = False

@@ -110,7 +110,9 @@ class TurnThread(threading.Thread):
         """
         seconds = math.inf if timeout is None else timeout
         if not self._has_run and (in_event_loop() or not self.clock._schedules_caller()):
-            self.until = -math.inf  # go first, or a lifespan that stops one idle worker would start another's jobs
+            # Make this thread due before all others. If a lifespan stops a worker that has never had a turn, the other
+            # workers must not get theirs and start jobs.
+            self.until = -math.inf
         if self.clock._schedules_caller():
             self.clock.wait(self._exited, seconds)
         else:
@@ -184,7 +186,7 @@ class WorkerClock(FakeClock):
         self._giving_turns = threading.RLock()
         """Held by the thread that hands out turns, which is nearly always the test's."""
         self._standstill = threading.RLock()
-        """Held to move the clock, or to take a thread from `waiting`. Whoever holds it keeps others from doing so."""
+        """Held to move the clock, or to take a thread from `waiting`. Take it after `_giving_turns`, never before."""
         self._real_waits = RealWaits()
         self._started_at = self.now()
         self._paused: dict[int, object] = {}
