@@ -1,6 +1,7 @@
 """The manual's Python snippets pass mypy, and mypy notices a name that `politics` does not export."""
 
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -21,8 +22,11 @@ def test_snippets_pass_mypy(tmp_path: Path) -> None:
         for block in re.finditer(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
             line = text.count("\n", 0, block.start(1))
             padded = HEADER + "\n" * line + block[1]  # errors then have the page's line numbers
+            if "from django" in block[1]:  # Django has no type annotations, so its classes are `Any`
+                padded = padded.replace(HEADER, f"{HEADER}, allow-subclassing-any")
             (tmp_path / f"{page.stem.replace('-', '_')}_{line}.py").write_text(padded)
     assert len([*tmp_path.iterdir()]) > 40
+    shutil.copy(ROOT / "examples/web/fastapi_shop.py", tmp_path)  # the testing guide imports it
     (tmp_path / "unknown_name.py").write_text("from politics import ServiceNotFund\n")
 
     command = [sys.executable, "-m", "mypy", *sorted(map(str, tmp_path.glob("*.py")))]
