@@ -27,3 +27,4 @@ if __name__ == "__main__":
     for constraint in constraints():
         print(RAISED_BY_CELERY.get(constraint, constraint))
     print("fastapi<0.116")  # later versions need a newer Starlette, and pip would try each one
+    print("anyio<4.11")  # later versions deprecate a name that the oldest Starlette's test client uses
