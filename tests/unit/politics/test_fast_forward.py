@@ -2,9 +2,11 @@
 
 import asyncio
 import logging
+import multiprocessing
 import re
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, ProcessPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -164,14 +166,25 @@ def scenario_parameter(kind: str, case: str) -> object:
     return pytest.param(kind, case, marks=pytest.mark.nightly)
 
 
+def log_at_info_level() -> None:
+    for name in ("politics", "election"):
+        logging.getLogger(name).setLevel(logging.INFO)
+
+
+@pytest.fixture(scope="module")
+def quiet_process() -> Iterator[Executor]:
+    """A process without the threads of earlier tests. One draw from `random` on such a thread changes a scenario."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), initializer=log_at_info_level) as process:
+        yield process
+
+
 @pytest.mark.parametrize(("kind", "case"), [scenario_parameter(*scenario) for scenario in SCENARIOS])
-def test_same_runs_events_and_log_as_advance(kind: str, case: str, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.INFO, "politics")
-    caplog.set_level(logging.INFO, "election")
-    expected, all_turns = observe(kind, case, "advance")
-    lines, turns = observe(kind, case, "fast_forward")
+def test_same_runs_events_and_log_as_advance(kind: str, case: str, quiet_process: Executor) -> None:
+    expected, all_turns = quiet_process.submit(observe, kind, case, "advance").result()
+    lines, turns = quiet_process.submit(observe, kind, case, "fast_forward").result()
 
     assert any("run 2030-03-31 03:00:00+02:00" in line.text for line in expected)
+    assert any(" log " in line.text for line in expected)
     assert [line.text for line in lines] == [line.text for line in expected]
     assert [line.seconds for line in lines] == pytest.approx([line.seconds for line in expected], abs=0.005)
     assert [line.fence for line in lines] == pytest.approx([line.fence for line in expected], abs=5)  # in ms
