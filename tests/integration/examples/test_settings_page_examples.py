@@ -104,7 +104,8 @@ def test_customers_text_stays_text(page: Page) -> None:
 
 def test_run_now_appears_in_only_that_customers_last_runs(page: Page, server: Process, port: int) -> None:
     last_runs = page.locator("#last-runs li")
-    page.get_by_role("button", name="Run now").click()
+    with page.expect_navigation():  # a reload during that navigation would fail
+        page.get_by_role("button", name="Run now").click()
     server.line("sent customer 1")
     until(lambda: page.reload() and last_runs.count(), "the run in the history")
     expect(last_runs).to_have_text([re.compile("done")])
