@@ -19,7 +19,7 @@ from politics.cli.options.durations import DURATION, duration
 from politics.cli.options.metrics import MetricsHostOption, MetricsPortOption, require_metrics_extra, serve_metrics
 from politics.cli.output.logs import LogLevel, application_logging
 from politics.cli.run import LogLevelOption, reporting_user_errors
-from politics.runtime.daemon import LifeCycleFactory, process
+from politics.runtime.foreground import LifeCycleFactory, process
 
 with contextlib.suppress(ModuleNotFoundError):  # `require_extra` reports it
     from politics.jobs import BadJob, Jobs, JobWorker
