@@ -216,8 +216,9 @@ GARBAGE = {
 
 @pytest.mark.parametrize("name", GARBAGE)
 def test_malformed_frame_closes_only_that_connection(
-    server: Server, name: str, caplog: pytest.LogCaptureFixture
+    own_log: pytest.LogCaptureFixture, server: Server, name: str
 ) -> None:
+    """`own_log` comes before `server`, so that it keeps the lines of the server's threads."""
     garbage, expected = GARBAGE[name]
     with Client() as client:
         proxy = client.proxy(server.serve(Hello()))
@@ -232,7 +233,7 @@ def test_malformed_frame_closes_only_that_connection(
             except OSError:
                 pass  # disconnected while still sending
         assert proxy.echo(2) == 2
-        lines = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+        lines = [record.getMessage() for record in own_log.records if record.levelname == "WARNING"]
         assert len(lines) == (expected is not None)
         assert all("127.0.0.1" in line and expected in line for line in lines)
         assert all(len(line) < 200 for line in lines)

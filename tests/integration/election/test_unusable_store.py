@@ -73,7 +73,7 @@ every_defect = pytest.mark.parametrize(
 
 @every_defect
 def test_worker_fails_at_start_without_a_traceback(
-    tmp_path: Path, spoil: Callable[[Path], None], why: str, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, spoil: Callable[[Path], None], why: str, own_log: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "folder" / "leases.db"
     path.parent.mkdir()
@@ -81,7 +81,7 @@ def test_worker_fails_at_start_without_a_traceback(
     worker = TokenWorker(group="mailer", store=f"sqlite:///{path}", announce=False)
     with pytest.raises(StoreUnusable, match=rf"mailer: SQLite store {path} cannot be used: .*{why}"):
         worker.process(lambda term: None)
-    (logged,) = [record for record in caplog.records if record.levelname == "CRITICAL"]
+    (logged,) = [record for record in own_log.records if record.levelname == "CRITICAL"]
     assert not logged.exc_info
 
 

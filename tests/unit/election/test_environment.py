@@ -61,10 +61,12 @@ def test_final_space_stays_where_data_may_exist(url: str, tmp_path: Path, caplog
 
 @pytest.mark.parametrize("comment", [" # production", "\t#production", "  # see https://wiki.example.com/?page=1"])
 @pytest.mark.parametrize("url", ["sqlite:///{folder}/app.db", "etcd://localhost/shop", "zookeeper://localhost/shop"])
-def test_comment_stays_with_a_warning(url: str, comment: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_comment_stays_with_a_warning(
+    url: str, comment: str, tmp_path: Path, own_log: pytest.LogCaptureFixture
+) -> None:
     url = url.format(folder=tmp_path) + comment
     assert trim_url(url) == url
-    assert "comment" in caplog.records[-1].getMessage().replace(str(tmp_path), "")
+    assert "comment" in own_log.records[-1].getMessage().replace(str(tmp_path), "")
 
 
 @pytest.mark.parametrize(

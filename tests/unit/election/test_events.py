@@ -137,24 +137,24 @@ class Worker(TokenWorker):
                 term.check()
 
 
-def test_iteration_events_reach_the_hook_and_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.DEBUG, "politics")
+def test_iteration_events_reach_the_hook_and_the_log(own_log: pytest.LogCaptureFixture) -> None:
+    own_log.set_level(logging.DEBUG, "politics")
     worker = Worker()
     worker.start()
     assert worker.interrupted.wait(DEADLINE)
     worker.stop()
     # The overseer reports an overdue run from its own thread, so that event has no fixed place in the order.
-    until(lambda: any(getattr(record, "event", "") == "slot_overdue" for record in caplog.records), "its log line")
+    until(lambda: any(getattr(record, "event", "") == "slot_overdue" for record in own_log.records), "its log line")
     slots = [event for event in worker.events if event.slot is not None and event.kind is not EventKind.SLOT_OVERDUE]
     ends = [EventKind.SLOT_DONE, EventKind.SLOT_FAILED, EventKind.SLOT_DONE, EventKind.SLOT_INTERRUPTED]
     assert [event.kind for event in slots if event.kind in ends] == ends
     assert max(event.count or 0 for event in slots if event.kind is EventKind.SLOTS_SKIPPED) >= 3
     interrupted = slots[-1]
     assert "asked to stop" in (interrupted.reason or "")
-    logged = [vars(record) for record in caplog.records if getattr(record, "event", "").startswith("slot")]
+    logged = [vars(record) for record in own_log.records if getattr(record, "event", "").startswith("slot")]
     assert [entry["event"] for entry in logged if entry["event"] != "slot_overdue"] == kinds(slots)
     assert all((entry["group"], entry["fence"]) == ("events", slots[0].fence) for entry in logged)
-    terms = [vars(record) for record in caplog.records if getattr(record, "event", "") in ("elected", "ended")]
+    terms = [vars(record) for record in own_log.records if getattr(record, "event", "") in ("elected", "ended")]
     assert [(entry["event"], entry["slot"]) for entry in terms] == [("elected", 1), ("ended", 1)]
 
 

@@ -70,13 +70,13 @@ def test_lock_warning_has_no_password(kind: Callable[..., object], caplog: pytes
 
 
 def test_lock_with_a_store_gets_no_warning(
-    old_store: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    old_store: str, own_log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     TokenWorker(group="shop", store="memcached://localhost")
     Lock("stock", store=old_store).locked()
     monkeypatch.setenv("POLITICS_STORE", old_store)
     Lock("stock").locked()
-    assert not [record for record in caplog.records if record.name == "election" and record.levelno >= logging.WARNING]
+    assert not [record for record in own_log.records if record.name == "election" and record.levelno >= logging.WARNING]
 
 
 @pytest.mark.parametrize("command", ["doctor", "history shop", "trigger shop"])

@@ -171,7 +171,7 @@ def test_hung_consumer_loses_the_queue_with_its_lease(rabbitmq: RabbitMQ, queue:
 
 
 def test_failing_message_is_retried_and_then_dead_lettered(
-    rabbitmq: RabbitMQ, queue: str, old_store: str, caplog: pytest.LogCaptureFixture
+    rabbitmq: RabbitMQ, queue: str, old_store: str, own_log: pytest.LogCaptureFixture
 ) -> None:
     publish(rabbitmq, queue, {"n": "bad"}, {"n": "good"})
 
@@ -183,7 +183,7 @@ def test_failing_message_is_retried_and_then_dead_lettered(
     with ElectedConsumer(rabbitmq.url, queue, handler, attempts=2, store=old_store, lease_ttl=LONG_TTL):
         until(lambda: len(handler.seen) == 3)
     assert [each["n"] for each in handler.seen] == ["bad", "bad", "good"]
-    assert [r.getMessage() for r in caplog.records if r.levelno == logging.ERROR] == [
+    assert [r.getMessage() for r in own_log.records if r.levelno == logging.ERROR] == [
         f"{queue}: a message from {queue} failed (attempt 1): retrying",
         f"{queue}: a message failed 2 times and is being moved to the queue {queue}.failed",
     ]

@@ -43,7 +43,7 @@ def test_no_job_is_lost_when_workers_are_killed(url: str) -> None:
 
 @pytest.mark.parametrize("kind", [ON_POSTGRESQL, ON_MYSQL])
 def test_queue_recovers_after_a_database_restart(
-    request: pytest.FixtureRequest, kind: str, caplog: pytest.LogCaptureFixture
+    request: pytest.FixtureRequest, kind: str, own_log: pytest.LogCaptureFixture
 ) -> None:
     server: PostgreSQLServer | MySQLServer = request.getfixturevalue(kind)
     with Queue(server.url, "killed") as queue, ThreadPoolExecutor(1) as pool:
@@ -64,7 +64,7 @@ def test_queue_recovers_after_a_database_restart(
         with waiting.result(DEADLINE) as job:
             assert job.data == "after"
         assert drained(queue) == []
-    assert not [record for record in caplog.records if record.exc_info or record.levelno >= logging.ERROR]
+    assert not [record for record in own_log.records if record.exc_info or record.levelno >= logging.ERROR]
 
 
 def test_full_disk_rejects_put_and_loses_nothing(tmp_path: Path) -> None:

@@ -566,7 +566,7 @@ def test_job_is_released_when_grace_expires(jobs: Jobs, caplog: pytest.LogCaptur
 
 
 def test_running_job_finishes_when_another_thread_fails(
-    jobs: Jobs, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    jobs: Jobs, monkeypatch: pytest.MonkeyPatch, own_log: pytest.LogCaptureFixture
 ) -> None:
     claims = iter([Queue.claim])
 
@@ -591,4 +591,4 @@ def test_running_job_finishes_when_another_thread_fails(
     with pytest.raises(StoreUnusable):
         worker.run()
     assert receipt.result(DEADLINE) == 1
-    assert "another worker" not in caplog.text
+    assert "another worker" not in own_log.text

@@ -408,16 +408,16 @@ def test_pause_works_without_a_schedule(make_stage: MakeStage, old_store: str) -
     assert resumed["slot"] > before + 2
 
 
-def test_log_record_has_a_tick_field(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level("DEBUG", "politics")
+def test_log_record_has_a_tick_field(old_store: str, own_log: pytest.LogCaptureFixture) -> None:
+    own_log.set_level("DEBUG", "politics")
     done: list[Term] = []
     worker = TokenWorker(group="bills", store=old_store, schedule=EACH_SECOND, announce=False)
     worker.start(done.append)
-    until(lambda: any(getattr(record, "event", "") == "slot_done" for record in caplog.records))
+    until(lambda: any(getattr(record, "event", "") == "slot_done" for record in own_log.records))
     worker.stop()
     tick = done[0].tick
     assert tick is not None
-    lines = [record for record in caplog.records if getattr(record, "event", "") in ("slot_started", "slot_done")]
+    lines = [record for record in own_log.records if getattr(record, "event", "") in ("slot_started", "slot_done")]
     assert {getattr(record, "tick", "") for record in lines[:2]} == {tick.strftime("%Y-%m-%dT%H:%M:%SZ")}
 
 

@@ -78,11 +78,11 @@ def test_signal_delivered_to_another_thread_stops_the_worker(stage: Stage) -> No
     assert len(stage.events("slot")) == len(stage.events("lost")) == 1
 
 
-def test_worker_survives_a_job_that_raises(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
+def test_worker_survives_a_job_that_raises(stage: Stage, own_log: pytest.LogCaptureFixture) -> None:
     stage.thread(work="fail", iteration_length=0.2)
     until(lambda: len(stage.events("slot")) >= 3, "three slots")  # a busy host may miss slots
     assert not any(event["takeover"] for event in stage.events("slot"))
-    failures = [record for record in caplog.records if record.exc_info]
+    failures = [record for record in own_log.records if record.exc_info]
     assert "iteration 1 failed" in failures[0].getMessage()
     assert failures[0].exc_info is not None
     assert "the pork is off" in str(failures[0].exc_info[1])
@@ -214,7 +214,7 @@ def test_hooks_are_called_in_order_and_may_raise(old_store: str, caplog: pytest.
     assert caplog.text.count("on_elected failed") == caplog.text.count("on_lost failed") == calls.count("lost False")
 
 
-def test_on_lost_runs_without_the_lease(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_on_lost_runs_without_the_lease(old_store: str, own_log: pytest.LogCaptureFixture) -> None:
     lost, end = threading.Event(), threading.Event()
 
     class Slow(TokenWorker):
@@ -231,7 +231,7 @@ def test_on_lost_runs_without_the_lease(old_store: str, caplog: pytest.LogCaptur
         with contextlib.closing(open_register(old_store)) as register, Candidate(register, "slow").campaign(DEADLINE):
             worker.stop(grace=0.0)
         assert worker.running
-        assert "did not stop in time" not in caplog.text
+        assert "did not stop in time" not in own_log.text
     finally:
         end.set()
     worker.stop()
@@ -350,7 +350,7 @@ def test_workers_can_share_a_register(old_memcached: Memcached, caplog: pytest.L
     for worker in workers:
         worker.stop()
     assert not any(term.valid for term in others)
-    assert "cannot renew" not in caplog.text
+    assert not any(f"{worker.group}: cannot renew" in caplog.text for worker in workers)
     register.close()
 
 
@@ -411,7 +411,7 @@ def test_job_does_not_start_if_stopped_during_the_election() -> None:
     assert [event.reason for event in events if event.kind is EventKind.ENDED] == ["the first reason"]
 
 
-def test_store_bug_stops_the_worker_immediately(caplog: pytest.LogCaptureFixture) -> None:
+def test_store_bug_stops_the_worker_immediately(own_log: pytest.LogCaptureFixture) -> None:
     link = FaultyStore(SystemClock()).link()
     worker = TokenWorker(group="wrong", store=link, announce=False, grace=600.0)
 
@@ -426,7 +426,7 @@ def test_store_bug_stops_the_worker_immediately(caplog: pytest.LogCaptureFixture
     worker._politics_life_cycle.thread.join(DEADLINE)
     assert not worker.running
     assert isinstance(worker._politics_life_cycle.failure, ValueError)
-    assert "did not stop in time" not in caplog.text
+    assert "did not stop in time" not in own_log.text
 
 
 def test_slot_is_recorded_once_the_store_is_back(caplog: pytest.LogCaptureFixture) -> None:

@@ -142,7 +142,7 @@ def test_run_is_rejected_inside_an_event_loop(shop: Scheduler) -> None:
         asyncio.run(mistake())
 
 
-def test_job_can_stop_the_scheduler(shop: Scheduler, caplog: pytest.LogCaptureFixture) -> None:
+def test_job_can_stop_the_scheduler(shop: Scheduler, own_log: pytest.LogCaptureFixture) -> None:
     begun, stopped, lost = threading.Event(), threading.Event(), threading.Event()
 
     @shop.every(0.1)
@@ -162,7 +162,7 @@ def test_job_can_stop_the_scheduler(shop: Scheduler, caplog: pytest.LogCaptureFi
     assert stopped.wait(DEADLINE)
     until(lambda: not shop.running, "its end")
     assert lost.is_set()
-    assert "did not stop in time" not in caplog.text
+    assert "did not stop in time" not in own_log.text
 
 
 def test_each_tick_ends_with_one_event(shop: Scheduler) -> None:

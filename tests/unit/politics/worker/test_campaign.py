@@ -377,8 +377,8 @@ def test_bucket_worker_whose_eligible_hangs_releases_the_lease_and_keeps_running
     assert worker.is_leader
 
 
-def test_standby_does_not_end_on_the_name_of_a_dead_leader(fake_clock, caplog):
-    caplog.set_level(logging.INFO)
+def test_standby_does_not_end_on_the_name_of_a_dead_leader(fake_clock, own_log):
+    own_log.set_level(logging.INFO)
 
     def start_worker(eligible):
         worker = TokenWorker(group="job", sticky=True)
@@ -389,13 +389,13 @@ def test_standby_does_not_end_on_the_name_of_a_dead_leader(fake_clock, caplog):
 
     leader = start_worker(eligible=True)
     start_worker(eligible=False)
-    assert "the leader is" in caplog.messages[-1]
+    assert "the leader is" in own_log.messages[-1]
     fake_clock.pause(leader)
     fake_clock.advance(20)
-    assert "no longer leads" in caplog.messages[-1]
-    caplog.clear()
+    assert "no longer leads" in own_log.messages[-1]
+    own_log.clear()
     start_worker(eligible=True)
-    assert "the leader is" in caplog.text
+    assert "the leader is" in own_log.text
 
 
 # Making way for other workers.

@@ -42,9 +42,9 @@ def group(fake_store):
 
 
 @pytest.fixture
-def failures(caplog):
+def failures(own_log):
     """Return a function that lists `attempt` and `final` of the `slot_failed` events."""
-    return lambda: [(log.attempt, log.final) for log in caplog.records if getattr(log, "event", "") == "slot_failed"]
+    return lambda: [(log.attempt, log.final) for log in own_log.records if getattr(log, "event", "") == "slot_failed"]
 
 
 # Before the job.

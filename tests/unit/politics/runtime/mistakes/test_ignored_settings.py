@@ -16,8 +16,8 @@ def subclass(base=TokenWorker, **attributes):
     return type("Job", (base,), {"group": "job", "perform": lambda *_: None, **REQUIRED[base], **attributes})
 
 
-def warnings_in(caplog):
-    return [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+def warnings_in(own_log):
+    return [record.getMessage() for record in own_log.records if record.levelname == "WARNING"]
 
 
 @pytest.mark.parametrize("base", [TokenWorker, StaticQueueWorker])
@@ -45,32 +45,32 @@ def test_class_that_reads_its_own_schedule_keeps_working(fake_clock, caplog):
         (ShardWorker, "time_limit", 5),
     ],
 )
-def test_assignment_after_init_is_logged_once(base, name, value, on_class, caplog):
+def test_assignment_after_init_is_logged_once(base, name, value, on_class, own_log):
     worker = subclass(base)()
     setattr(type(worker) if on_class else worker, name, value)
     worker.start()
-    (warning,) = warnings_in(caplog)
+    (warning,) = warnings_in(own_log)
     assert f"Job.{name} is ignored" in warning
     assert "secret" not in warning
 
 
-def test_interval_applies_at_start_but_not_while_running(fake_clock, caplog):
+def test_interval_applies_at_start_but_not_while_running(fake_clock, own_log):
     runs = []
     worker = subclass()()
     worker.iteration_length = timedelta(minutes=5)
     worker.start(runs.append)
-    assert not warnings_in(caplog)
+    assert not warnings_in(own_log)
     worker.iteration_length = 1
     fake_clock.advance(400)
     assert len(runs) == 2
-    assert "Job.iteration_length is ignored" in caplog.text
+    assert "Job.iteration_length is ignored" in own_log.text
 
 
-def test_invalid_policy_assigned_after_init_is_logged(caplog):
+def test_invalid_policy_assigned_after_init_is_logged(own_log):
     worker = subclass()()
     worker.on_failover = "Rerun"
     worker.start()
-    assert "on_failover" in warnings_in(caplog)[0]
+    assert "on_failover" in warnings_in(own_log)[0]
 
 
 def test_setting_on_a_mixin_after_the_base_is_logged(caplog):
@@ -91,12 +91,12 @@ def test_scheduler_attributes_are_logged(caplog):
     assert "Jobs.store is ignored" in caplog.text
 
 
-def test_unpickled_worker_is_not_reported(caplog):
+def test_unpickled_worker_is_not_reported(own_log):
     jobs = pickle.loads(pickle.dumps(Scheduler("shop")))
     jobs.every(60, name="job")(print)
     jobs.grace = 5
     jobs.start()
-    assert not warnings_in(caplog)
+    assert not warnings_in(own_log)
 
 
 @pytest.mark.parametrize("base", REQUIRED)
