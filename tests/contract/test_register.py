@@ -127,7 +127,9 @@ def test_register_leaves_reused_file_descriptors_alone_in_a_child(stores: Stores
     register.read(name)
 
     def child() -> bool:
-        gc.collect()  # garbage from earlier tests would close files, too
+        # Garbage from earlier tests would close files, too. Its finalizers can release more, so one pass is not enough.
+        while gc.collect():
+            pass
         os.closerange(3, 1024)
         files = [os.open(os.devnull, os.O_RDONLY) for _ in range(200)]
         register.read(name)
