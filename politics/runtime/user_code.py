@@ -57,20 +57,30 @@ async def async_user_code() -> AsyncIterator[None]:
 
 
 @contextlib.contextmanager
-def exit_forked_children(group: str, label: str) -> Iterator[None]:
-    """Exit any process that is forked inside the block when it leaves the block. Only the parent continues."""
+def exit_forked_children(group: str, label: str, has_ended: Callable[[], bool] = lambda: False) -> Iterator[None]:
+    """Exit any process that is forked inside the block when it leaves the block. Only the parent continues.
+
+    Args:
+        group, label: they identify the job in logs.
+        has_ended: returns whether the job has ended without leaving the block, as in a closed event loop. The garbage
+            collector then leaves the block later, perhaps in a child that has nothing to do with the job.
+    """
     forked = fork_detector()
+
+    def is_jobs_child() -> bool:
+        return forked() and not has_ended()
+
     try:
         yield
     except BaseException as exc:
-        if not forked():
+        if not is_jobs_child():
             raise
         if isinstance(exc, SystemExit):
             os._exit(_exit_status(exc))
         log.exception("%s: a child process forked by %s failed", group, label)
         os._exit(1)
     finally:
-        if forked():
+        if is_jobs_child():
             os._exit(0)
 
 
