@@ -62,8 +62,8 @@ def exit_forked_children(group: str, label: str, has_ended: Callable[[], bool] =
 
     Args:
         group, label: they identify the job in logs.
-        has_ended: returns whether the job has ended without leaving the block, as in a closed event loop. The garbage
-            collector then leaves the block later, perhaps in a child that has nothing to do with the job.
+        has_ended: returns whether the job is over. If so, no process exits. A job that was suspended when its loop
+            closed leaves the block only when it is collected as garbage, perhaps in an unrelated child.
     """
     forked = fork_detector()
 

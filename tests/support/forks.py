@@ -11,7 +11,7 @@ from tests.support.waiting import DEADLINE, SOON
 def forked(work: Callable[[], bool]) -> Callable[[], bool]:
     """Run `work` in a forked child. Return a function that waits for it and returns its result.
 
-    The result is False if the child raises, or hangs and is killed. The test's output then says how it has ended.
+    The result is False if the child raises, or hangs and is killed. The test's output then shows how the child ended.
     """
     pid = os.fork()
     if pid == 0:
