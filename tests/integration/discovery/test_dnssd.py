@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 import sys
+import threading
 
 import pytest
 from zeroconf import DNSIncoming, DNSOutgoing, DNSQuestion, DNSQuestionType, ServiceBrowser, ServiceInfo, Zeroconf
@@ -10,6 +11,7 @@ from zeroconf import DNSIncoming, DNSOutgoing, DNSQuestion, DNSQuestionType, Ser
 from discovery import Beacon
 from discovery.beacon.dnssd import DnsSdService, browse
 from discovery.beacon.loop import BeaconLoop
+from discovery.beacon.packet_filter import FilteredTransport
 from discovery.errors import BadAnnouncement, MulticastUnavailable
 from tests.support.packets import GROUP, sender
 from tests.support.processes import running
@@ -24,6 +26,20 @@ LOOPBACK = ["127.0.0.1"]
 def type_():
     """A unique service type, because all tests on a host share its loopback."""
     return f"_t{secrets.token_hex(6)}._tcp"
+
+
+@pytest.fixture
+def sent_ttls(type_, monkeypatch):
+    """The TTL of each pointer record that a beacon sends for `type_`. A goodbye has a TTL of 0."""
+    ttls = []
+    send = FilteredTransport.sendto
+
+    def record(transport, data, *address):
+        send(transport, data, *address)
+        ttls.extend(answer.ttl for answer in DNSIncoming(data).answers() if answer.name == f"{type_}.local.")
+
+    monkeypatch.setattr(FilteredTransport, "sendto", record)
+    return ttls
 
 
 def listed(zeroconf, type_):
@@ -57,6 +73,39 @@ def test_published_service_is_listed_until_it_is_withdrawn(type_, addresses, pro
         assert info.text == (b"\x06path=/" if properties else b"\0")
         announcement.withdraw()
         until(lambda: not names)
+
+
+def test_close_sends_the_goodbye_of_a_withdrawal_that_has_just_left_the_queue(type_, sent_ttls, monkeypatch):
+    dequeued, closing = threading.Event(), threading.Event()
+    with Beacon(LOOPBACK) as beacon:
+        announcement = beacon.publish(type_, "Shop", 8080)
+        until(lambda: sent_ttls)
+        network, loop = beacon._engine.network, beacon._engine.loop
+        withdraw, call_soon_threadsafe = network.withdraw, loop.call_soon_threadsafe
+
+        def withdraw_after_close(key):
+            dequeued.set()
+            closing.wait(DEADLINE)
+            withdraw(key)
+
+        def report_close(*call, **options):
+            call_soon_threadsafe(*call, **options)
+            closing.set()
+
+        monkeypatch.setattr(network, "withdraw", withdraw_after_close)
+        announcement.withdraw()
+        assert dequeued.wait(DEADLINE)
+        monkeypatch.setattr(loop, "call_soon_threadsafe", report_close)
+    assert sent_ttls[-1] == 0
+
+
+def test_close_repeats_the_goodbye_of_a_recent_withdrawal(type_, sent_ttls):
+    with Beacon(LOOPBACK) as beacon:
+        announcement = beacon.publish(type_, "Shop", 8080)
+        until(lambda: sent_ttls)
+        announcement.withdraw()
+        until(lambda: 0 in sent_ttls)
+    assert sent_ttls.count(0) >= 2
 
 
 def test_one_of_two_services_with_the_same_name_is_renamed(type_):
