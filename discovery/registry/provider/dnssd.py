@@ -49,7 +49,7 @@ class StandardPublisher:
 
     def __init__(self, interfaces: Sequence[str] | None) -> None:
         self._beacon = Beacon(interfaces)
-        self._starting = threading.Lock()
+        self._starting = threading.RLock()  # a signal handler may call `close` while `close` waits for the goodbyes
         self._closed = False
 
     def prepare(self, name: str, url: str, type_: str | None, hostname: bool | str) -> StandardRecords | None:

@@ -11,11 +11,27 @@ from zeroconf import ServiceBrowser, ServiceInfo, ServiceStateChange, Zeroconf
 from discovery import Registry
 from discovery.errors import BadAnnouncement, ServiceNotFound
 from tests.support.commands import politics
+from tests.support.processes import python
 from tests.support.waiting import DEADLINE, until
 
 pytestmark = [pytest.mark.entry_point, pytest.mark.xdist_group("network")]
 
 HTTP = "_http._tcp.local."
+SIGNALED_WHILE_CLOSING = """
+import signal, sys
+from discovery import Registry
+from discovery.beacon.engine import Engine
+def stop(*_):
+    registry.close()
+    print("the handler has returned")
+def close_after_a_signal(engine, close=Engine.close):
+    signal.raise_signal(signal.SIGTERM)
+    close(engine)
+signal.signal(signal.SIGTERM, stop)
+Engine.close = close_after_a_signal
+with Registry("shop", store=sys.argv[1], interfaces=["127.0.0.1"]) as registry:
+    registry.register("Wiki", url="http://localhost:8080", service_type="_wiki._tcp")
+"""
 
 
 @pytest.fixture
@@ -78,6 +94,13 @@ def test_url_service_is_published_until_withdrawn(zeroconf, registry, url, addre
     assert (info.parsed_addresses(), info.port, info.decoded_properties) == ([address], port, {"path": "/wiki"})
     end(registry)
     assert changes.get(timeout=DEADLINE) == (ServiceStateChange.Removed, name)
+
+
+@pytest.mark.multicast
+def test_signal_handler_can_close_a_registry_that_is_sending_its_goodbyes(tmp_path):
+    with python(SIGNALED_WHILE_CLOSING, f"sqlite:///{tmp_path}/registry.db") as process:
+        status, output = process.result()
+    assert (status, output.count("the handler has returned")) == (0, 1), output
 
 
 @pytest.mark.multicast
