@@ -1,1 +1,0 @@
-"""What `Group.status()` and `peers()` returned in earlier releases, as a cache would keep it."""
