@@ -1,5 +1,6 @@
 """Answer letters in parallel with `ShardWorker`, keeping each customer's letters in order.
 
+    export POLITICS_STORE=local://  # on several hosts, name a server instead
     python examples/letters.py --write      # create 200 letters
     python examples/letters.py              # in several terminals; then stop or kill one
 
@@ -52,7 +53,7 @@ def main() -> None:
     """Write letters, or answer them until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Answer letters, in order per customer.")
     parser.add_argument("--write", action="store_true", help="create 200 letters and exit")
-    parser.add_argument("--store", metavar="URL", help="the lease store (default: $POLITICS_STORE or a local file)")
+    parser.add_argument("--store", metavar="URL", help="the lease store (default: $POLITICS_STORE)")
     options = parser.parse_args()
     if options.write:
         write()

@@ -117,7 +117,7 @@ def main() -> None:
     """Show the reports, or write them until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Write one report for each night.")
     parser.add_argument("--show", action="store_true", help="print all reports and exit")
-    parser.add_argument("--store", metavar="URL", help="the lease store (default: $POLITICS_STORE or a local file)")
+    parser.add_argument("--store", metavar="URL", help="the lease store (default: $POLITICS_STORE)")
     options = parser.parse_args()
     if options.show:
         with contextlib.closing(open_archive()) as archive:

@@ -1,6 +1,6 @@
 """A job with a fencing token and an idempotency key. Start it twice in one directory, and freeze the leader.
 
-    politics run examples/outbox.py
+    politics run examples/outbox.py --store local://
 
 docs/fencing.md#try-it-with-two-workers has the steps. The table's primary key makes the job safe to repeat.
 """

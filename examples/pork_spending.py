@@ -74,7 +74,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Spend the pork barrel.")
     parser.add_argument("--fill", action="store_true", help="add 100 pieces to the queue and exit")
     parser.add_argument("--servers", metavar="HOST:PORT", nargs="+", help="the memcached servers (127.0.0.1:11211)")
-    parser.add_argument("--store", metavar="URL", help="another store, such as sqlite:///pork/leases.db")
+    parser.add_argument("--store", metavar="URL", help="another store, such as local://")
     parser.add_argument("--iteration-length", metavar="SECONDS", type=float, help="time between runs (10)")
     parser.add_argument("--lease-ttl", metavar="SECONDS", type=float, help="lease duration (10)")
     options = vars(parser.parse_args())

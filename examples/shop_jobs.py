@@ -53,7 +53,7 @@ def report(text: str) -> None:
 def main() -> None:
     """Run the jobs until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Run the jobs of a shop.")
-    parser.add_argument("--store", metavar="URL", help="the lease store (default: $POLITICS_STORE or a local file)")
+    parser.add_argument("--store", metavar="URL", help="the lease store (default: $POLITICS_STORE)")
     options = parser.parse_args()
     logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(message)s")
     jobs.configure(store=options.store)

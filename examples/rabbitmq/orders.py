@@ -1,5 +1,6 @@
 """One elected consumer ships orders in sequence. If it dies, a standby takes over.
 
+    export POLITICS_STORE=local://  # on several hosts, name a server instead
     python examples/rabbitmq/orders.py                 # in several terminals
     python examples/rabbitmq/orders.py publish 100     # enqueue 100 orders
 
@@ -7,7 +8,7 @@ A message can be processed twice: by a consumer that was killed or paused, and b
 once, because the order number is the primary key and the guard rejects writes from a replaced consumer.
 
 The table is in an SQLite file (`$ORDERS`, default orders.db), so that you can try this on one host. On several hosts,
-use a shared database and pass a shared `store` to `ElectedConsumer`.
+use a shared database.
 """
 
 import logging

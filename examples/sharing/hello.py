@@ -1,6 +1,6 @@
 """A server and its client in one file. Processes that run the same file name find each other.
 
-    politics share examples/sharing/hello.py     # in several terminals
+    politics share examples/sharing/hello.py --store local://     # in several terminals
 
 The first process creates the object, and every process calls it.
 """

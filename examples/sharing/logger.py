@@ -1,6 +1,6 @@
 """A shared logger: every process's lines appear in the terminal of the serving process.
 
-politics share examples/sharing/logger.py     # in several terminals; then stop the one that prints
+politics share examples/sharing/logger.py --store local://     # in several terminals; then stop the one that prints
 """
 
 import logging

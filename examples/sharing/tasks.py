@@ -1,7 +1,7 @@
 """Distribute a directory of task files: each goes to one process, and is deleted when done.
 
     mkdir tasks; for n in 1 2 3 4 5 6; do echo "task $n" > tasks/$n.task; done
-    politics share examples/sharing/tasks.py     # in several terminals; kill any of them
+    politics share examples/sharing/tasks.py --store local://     # in several terminals; kill any of them
 
 The directory is `$TASKS_FOLDER` (default `tasks`). Every host that may become the server needs it, e.g. over NFS.
 

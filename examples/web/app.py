@@ -1,10 +1,11 @@
 """A web application with several worker processes, exactly one of which runs a background task.
 
+    export POLITICS_STORE=local://  # on several hosts, name a server instead
     uvicorn --app-dir examples/web app:app --workers 4
     gunicorn --chdir examples/web app:app --workers 4 --worker-class asgi
 
 Any worker can answer http://127.0.0.1:8000/, but the task runs in only one. Kill that one (`kill -9 PID`), and another
-takes over within one lease. The election uses a local file; set $POLITICS_STORE for workers on several hosts.
+takes over within one lease.
 
 Requires fastapi, and uvicorn or gunicorn.
 """

@@ -25,20 +25,25 @@ def paste(programs, tmp_path, monkeypatch):
     for name, code in files:
         (tmp_path / name).write_text(ANNOUNCED_NAME.sub(rf"\g<0>-{suffix}", code))
     monkeypatch.chdir(tmp_path)
-    for name in ("XDG_STATE_HOME", "HOME"):  # the default store's directory, on Linux and on macOS
+    for name in ("XDG_STATE_HOME", "HOME"):  # the directory of local://, on Linux and on macOS
         monkeypatch.setenv(name, str(tmp_path))
     with contextlib.ExitStack() as stack:
 
         def start(command):
             assert f"\n    {command}\n" in README or f"\n    $ {command}\n" in README
-            program, *arguments = shlex.split(command)
-            return stack.enter_context(running(*programs[program], *arguments))
+            words = shlex.split(command)
+            variables = {}
+            while "=" in words[0]:
+                name, _, value = words.pop(0).partition("=")
+                variables[name] = value
+            program, *arguments = words
+            return stack.enter_context(running(*programs[program], *arguments, env=variables))
 
         yield start
 
 
 def check_worker_leads_and_status_shows_it(paste, programs):
-    workers = [paste("politics run mailer.py") for _ in range(2)]
+    workers = [paste("politics run mailer.py --store local://") for _ in range(2)]
 
     def printed():
         return [worker for worker in workers if any("Dear Bob" in line for line in worker.lines)]
@@ -66,7 +71,7 @@ def check_worker_leads_and_status_shows_it(paste, programs):
 
 
 def check_scheduler_runs_its_job(paste):
-    scheduler = paste("politics run shop.py")
+    scheduler = paste("politics run shop.py --store local://")
     until(lambda: any(line.strip() == "billing" for line in scheduler.lines), "the job's output")
 
 

@@ -1,4 +1,4 @@
-"""Hold back the orders while someone counts the stock: `python -m shop.stocktake`."""
+"""Hold back the orders while someone counts the stock: `POLITICS_STORE=local:// python -m shop.stocktake`."""
 
 from politics import Lock
 

@@ -1,11 +1,12 @@
 """Scheduled jobs, metrics and a health check in a Flask application. `gunicorn.conf.py` starts and stops the jobs.
 
     cd examples/web/flask_shop
+    export POLITICS_STORE=local://  # on several hosts, name a server instead
     gunicorn app:app --workers 2
     politics trigger shop/send_reports
     curl localhost:8000/metrics
 
-Requires flask, gunicorn and the `metrics` extra. Set $POLITICS_STORE for servers on several hosts.
+Requires flask, gunicorn and the `metrics` extra.
 """
 
 import time

@@ -1,6 +1,6 @@
 """A settings page on which each customer chooses when their report is sent.
 
-    python examples/web/settings_page/app.py
+    POLITICS_STORE=local:// python examples/web/settings_page/app.py
 
 Then open http://localhost:8000. The customers are kept in `customers.db`, in the current directory.
 With several processes, each report is still sent by only one of them:

@@ -25,7 +25,7 @@ def test_scheduler_runs_its_job(paste):
 
 
 def test_lock_is_taken(paste):
-    status, output = paste("python stocktake.py").result()
+    status, output = paste("POLITICS_STORE=local:// python stocktake.py").result()
     assert status == 0
     assert "counting the stock" in output
 
