@@ -8,11 +8,15 @@ from tests.support.applications import Applications
 from tests.support.waiting import DEADLINE
 
 APP = """
-import logging, logging.config, logging.handlers, os, sys
+import decimal, http, logging, logging.config, logging.handlers, os, pathlib, sys
 from politics import TokenWorker
 
 def mask(record):
     record.msg, record.args = record.getMessage().replace("hunter2", "***"), ()
+    return True
+
+def mask_arguments(record):
+    record.args = tuple("***" if "hunter2" in str(value) else value for value in record.args)
     return True
 
 {on_import}
@@ -25,6 +29,7 @@ class Job(TokenWorker):
         logging.getLogger(Job.__module__ + ".Job").info("named after the class")
         log.info("billing %d customers", 3)
         log.warning("signing in with %s", "hunter2")
+        log.warning("%r got %d for %.2f", pathlib.PurePosixPath("/hunter2"), http.HTTPStatus.OK, decimal.Decimal(3))
         try:
             1 / 0
         except ZeroDivisionError:
@@ -83,6 +88,11 @@ logging.getLogger("shop").warning("imported")
 SET_UPS = {
     # Name: code on import, code under the main guard, and patterns that a thread's output matches.
     "mask under the guard": ("logging.basicConfig()", "log.addFilter(mask)", [r"with \*\*\*"]),
+    "mask of arguments": (
+        "logging.basicConfig()",
+        "logging.root.handlers[0].addFilter(mask_arguments)",
+        [r"with \*\*\*", r"'\*\*\*' got 200 for 3.00"],
+    ),
     "mask without handlers": ("", "log.addFilter(mask)", [r"with \*\*\*"]),
     "dictConfig that empties its file": (DICT_CONFIG, "", ["starting", "details"]),
     "rollover on import": (ROLLOVER, "", ["imported"]),
