@@ -7,8 +7,9 @@ The job has `catch_up="all"`, and nobody triggers it.
 Additional invariants:
 
 - No tick starts twice without `takeover`.
-- A tick runs if it becomes due while the record names it as the next, unless a manual process then writes the record.
-- A manual process starts no tick. It only reruns interrupted ones.
+- A tick runs if it becomes due while the record names it as the next, unless a process whose schedule lacks that tick
+  then starts up, or runs a tick of its own.
+- A process starts no tick that its schedule lacks. It only reruns interrupted ones.
 """
 
 from dataclasses import replace
@@ -49,7 +50,9 @@ class DeploymentWorld(SchedulerWorld):
         """The ticks that must run."""
         self.last: ticks.Tick | None = None
         """The tick in the record."""
-        self.inherited = self.discarded = 0
+        self.writers: set[int] = set()
+        """The IDs of the processes that have written the record."""
+        self.discarded = 0
         self.store.landed = self.landed
         self.after(0.0, self.start_worker, "frequent")
         self.after(TTL, self.start_worker, "rare")
@@ -60,7 +63,7 @@ class DeploymentWorld(SchedulerWorld):
         self.releases[process.pid] = release
         jobs = Scheduler("shop", lease_ttl=TTL)
         if interval := INTERVALS[release]:
-            jobs.every(interval, name="sync", catch_up="all", on_overrun="catch_up")(self.sync)
+            jobs.every(interval, name="sync", catch_up="all")(self.sync)
         else:
             jobs.manual(name="sync")(self.sync)
         jobs.every(1.3, name=f"other-{process.pid}")(self.occupy_thread)
@@ -84,17 +87,18 @@ class DeploymentWorld(SchedulerWorld):
 
     def sync(self, term: Term) -> None:
         tick = term.iteration
-        interval = INTERVALS[self.releases[self.current_process().pid]]
         if tick in self.runs and not term.takeover:
             self.violation = InvariantViolation(f"tick {tick} was started twice without takeover")
-        if interval is None and not term.takeover:
-            self.violation = InvariantViolation(f"a manual job ran tick {tick} without a trigger")
-        if interval and tick % (1000 * interval):
-            self.inherited += 1
+        if not self.has_tick(self.current_process().pid, tick) and not term.takeover:
+            self.violation = InvariantViolation(f"a rarer or manual job ran tick {tick} of another schedule")
         self.runs.add(tick)
         self.takeovers += term.takeover
         term.lost.wait(self.rng.uniform(0, 0.5))
         term.check()
+
+    def has_tick(self, pid: int, tick: int) -> bool:
+        interval = INTERVALS[self.releases[pid]]
+        return interval is not None and tick % (1000 * interval) == 0
 
     def inject(self, fault: Fault) -> None:
         if fault.kind == "none" or not self.workers:
@@ -118,9 +122,12 @@ class DeploymentWorld(SchedulerWorld):
         assert record
         replaced = self.last
         self.last = ticks.read_note(record.note)
+        is_first_write = record.pid not in self.writers
+        self.writers.add(record.pid)
         if replaced is None or replaced.following is None or replaced.following > record.at_ms:
             return
-        if self.releases[record.pid] == "manual":
+        has_run = self.last is not None and (self.last.at, self.last.work) != (replaced.at, replaced.work)
+        if (is_first_write or has_run) and not self.has_tick(record.pid, replaced.following):
             self.required.discard(replaced.following)
             self.discarded += 1
         else:
@@ -133,10 +140,6 @@ class DeploymentWorld(SchedulerWorld):
             pending.add(self.last.at)
         if lost := self.required - self.runs - pending:
             raise InvariantViolation(f"tick {min(lost)} was due according to the record, but never ran")
-
-
-class NoSchedule:
-    """Replaces `Manual`, so that no schedule is recognized as manual."""
 
 
 class ImpatientAgenda(TickAgenda):
@@ -170,9 +173,9 @@ SIMULATIONS = [
 CAUGHT = (
     Breakage(
         "ticks",
-        "a manual job inherits the old schedule's missed tick",
+        "a rarer or manual job inherits the old schedule's missed tick",
         50_000,
-        ((ticks, "Manual", NoSchedule),),
+        ((ticks, "inherits_tick", lambda *_arguments: True),),
         kinds=MANUAL_FAULTS,
         first=1,
         world=DeploymentWorld,

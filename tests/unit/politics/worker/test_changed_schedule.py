@@ -87,7 +87,7 @@ def test_rolling_deploy_runs_each_tick_of_both_schedules_once(
     assert {tick.second for tick in ran} <= {0, 20, 30, 40}
 
 
-@pytest.mark.parametrize("schedule", ["0 4 * * *", "0 2 * * *", "*/30 * * * *"])
+@pytest.mark.parametrize("schedule", ["0 2 * * *", "*/30 * * * *"])
 def test_tick_missed_by_the_old_schedule_is_caught_up_once(
     start: Start, fake_clock: WorkerClock, ran: list[datetime], schedule: str
 ) -> None:
@@ -99,6 +99,30 @@ def test_tick_missed_by_the_old_schedule_is_caught_up_once(
     start(schedule)
     fake_clock.advance(60)
     assert ran == [day(1, 3), day(2, 3)]
+
+
+@pytest.mark.parametrize(
+    ("old_schedule", "new_schedule", "restart", "expected"),
+    [
+        ("0 3 * * *", "0 9 * * *", day(2, 4), day(2, 9)),
+        ("0 3 * * *", "0 23 * * *", day(2, 4), day(2, 23)),
+        ("0 * * * *", "0 23 * * *", day(1, 11), day(1, 23)),
+        ("0 3 1 * *", "0 3 5 * *", day(2, 4, month=2), day(5, 3, month=2)),
+    ],
+)
+def test_job_that_is_moved_to_a_later_time_waits_for_it(
+    start: Start, fake_clock: WorkerClock, ran: list[datetime], old_schedule, new_schedule, restart, expected
+) -> None:
+    fake_clock.advance_to(day(1, 2, 59))
+    old = start(old_schedule)
+    fake_clock.advance(120)
+    stop(old)
+    for moment in (restart, expected - timedelta(seconds=30)):
+        fake_clock.advance_to(moment)
+        new = start(new_schedule, catch_up="all")
+        fake_clock.advance(60)
+        stop(new)
+    assert ran == [day(1, 3), expected]
 
 
 NIGHTLY = "0 3 * * *"
@@ -150,26 +174,14 @@ def leave_an_overdue_tick(fake_clock: WorkerClock, new: Scheduler) -> None:
     assert Group("shop").status().problems
 
 
-@pytest.mark.parametrize("catch_up", ["latest", "all", "skip"])
-def test_pause_and_resume_clear_the_old_schedules_overdue_tick_without_a_run(
-    fake_clock: WorkerClock, ran: list[datetime], catch_up: str
+@pytest.mark.parametrize("schedule", [None, NIGHTLY])
+def test_restart_clears_the_overdue_tick_of_a_job_that_became_rarer(
+    fake_clock: WorkerClock, ran: list[datetime], schedule: str | None
 ) -> None:
-    leave_an_overdue_tick(fake_clock, release("9 0 * * *", ran, catch_up))
-    Group("shop/bills").pause()
-    Group("shop/bills").resume()
-    fake_clock.advance(15)
-    assert not Group("shop").status().problems
-    fake_clock.advance(120)
-    assert ran == [day(1, 0, 9)]
-
-
-def test_restart_clears_the_overdue_tick_of_a_job_that_became_manual(
-    fake_clock: WorkerClock, ran: list[datetime]
-) -> None:
-    new = release(None, ran)
+    new = release(schedule, ran)
     leave_an_overdue_tick(fake_clock, new)
     new.stop()
-    with release(None, ran):
+    with release(schedule, ran):
         fake_clock.advance(15)
         assert not Group("shop").status().problems
     assert ran == []

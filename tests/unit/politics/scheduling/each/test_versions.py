@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from politics.scheduling.each.versions import Versions
-from politics.worker.cron.schedule import Every, Manual
+from politics.worker.cron.schedule import Cron, Every, Manual
 from politics.worker.cron.state import RAN, Tick
 
 OLD = Every(10)
@@ -42,7 +42,22 @@ def test_only_the_next_tick_of_an_unseen_version_is_made_up_for():
 def test_versions_that_were_learned_after_an_unseen_one_keep_their_ticks():
     versions = Versions.first(NEW, 25_000).after_learning(Every(60), 40_000)
     assert ticks_after(recorded(0, 10), versions) == [10, 28, 35, 60]
-    assert ticks_after(recorded(26, 30), versions) == [30, 60, 120, 180]  # the record is newer than `NEW`
+    assert ticks_after(recorded(26, 30), versions) == [60, 120, 180, 240]  # the record is newer than `NEW`
+
+
+@pytest.mark.parametrize(
+    ("schedule", "restart", "expected"),
+    [
+        ("0 9 * * *", 28, [33, 57]),
+        ("0 9 * * *", 34, [27, 57]),
+        ("0 23 * * *", 28, [47, 71]),
+        ("0 2 * * *", 28, [27, 50]),
+    ],
+)
+def test_report_that_is_moved_during_a_downtime_runs_once_a_day(schedule, restart, expected):
+    """The report last ran at 03:00 on the first day. These times are hours."""
+    ticks = ticks_after(recorded(3 * 3600, 27 * 3600), Versions.first(Cron(schedule), restart * 3_600_000))
+    assert [tick / 3600 for tick in ticks[:2]] == expected
 
 
 def test_restarted_process_catches_up_on_an_unchanged_schedule():
