@@ -12,6 +12,10 @@ MAX_ITEM_BYTES = 4_000_000
 """The size limit of one item or result."""
 
 
+class FeedStopped(CannotTravel, ValueError):
+    """Raised when a source cannot continue until the user has fixed it. It ends all loops, and is not retried."""
+
+
 def pack(value: Any) -> str:
     """Serialize an item or a result.
 
