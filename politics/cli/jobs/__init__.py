@@ -3,7 +3,7 @@
 import importlib
 
 from election import BadStoreURL
-from election.runtime.install_hints import install_command
+from election.runtime.install_hints import install_hint
 
 
 def require_extra(feature: str = "This command") -> None:
@@ -15,4 +15,4 @@ def require_extra(feature: str = "This command") -> None:
     try:
         importlib.import_module("politics.jobs")
     except ModuleNotFoundError as exc:
-        raise BadStoreURL(f"{feature} needs the jobs extra ({exc}). Run: {install_command('jobs')}") from exc
+        raise BadStoreURL(f"{feature} needs a library ({exc}). {install_hint('jobs')}") from exc

@@ -214,12 +214,6 @@ listener.close()
     run_elsewhere("win32", program, tmp_path)
 
 
-def test_install_hint_uses_double_quotes(tmp_path: Path) -> None:
-    """cmd.exe ignores single quotes, so it would treat `>` as a redirection."""
-    program = "from election.runtime.install_hints import install_command\nprint(install_command('redis'))"
-    assert re.fullmatch(r'.*pip install "redis>=[\d.]+"\n', run_elsewhere("win32", program, tmp_path))
-
-
 @pytest.mark.parametrize("style", [str, PureWindowsPath.as_posix])
 def test_windows_path_works_in_a_url_and_a_bare_path_suggests_the_url(style: Callable[[PureWindowsPath], str]) -> None:
     path = style(PureWindowsPath(r"C:\Users\Ada Smith\leases.db"))

@@ -1,7 +1,5 @@
 """A store whose driver is too old says what to install."""
 
-import sys
-
 import pytest
 
 from election import BadStoreURL, open_register
@@ -29,7 +27,7 @@ def install(tmp_path, monkeypatch):
 def test_old_driver_gets_an_install_hint(install, store):
     driver = DRIVERS.get(store, store)
     install(driver, "0.9.post1")
-    with pytest.raises(BadStoreURL, match=rf"{driver} 0\.9.* install .*{driver}"):
+    with pytest.raises(BadStoreURL, match=rf"{driver} 0\.9.* '{store}' extra"):
         open_register(ADAPTERS[store].example)
 
 
@@ -37,9 +35,3 @@ def test_old_driver_gets_an_install_hint(install, store):
 def test_versions_are_compared_as_numbers(install, version):
     install("kazoo", version)
     assert install_hints._outdated("zookeeper") == ""
-
-
-def test_frozen_program_is_not_told_to_run_itself(monkeypatch):
-    monkeypatch.setattr(sys, "frozen", True, raising=False)
-    monkeypatch.setattr(sys, "executable", "/opt/shop/shop")
-    assert install_hints._installer() == ["pip", "install"]

@@ -2,11 +2,8 @@
 
 import email
 import email.message
-import importlib.metadata
-import importlib.util
 import os
 import re
-import shlex
 import subprocess
 import sys
 import tomllib
@@ -14,10 +11,8 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from packaging.requirements import Requirement
 
 import politics
-from election.runtime.install_hints import install_command
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
 from tests.tools.minimum import DEVELOPMENT_EXTRAS, constraints
@@ -92,40 +87,6 @@ def test_guides_name_their_extras() -> None:
     ]
     (celery,) = extras["celery"]
     assert f"pip install '{celery.replace('>', '[redis]>')}'" in (ROOT / "docs/recipes.md").read_text()
-
-
-def test_install_hint_matches_pyproject() -> None:
-    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    for extra in extras.keys() - DEVELOPMENT_EXTRAS:
-        command, _, libraries = install_command(extra).partition(" install ")
-        assert command.endswith("pip")
-        assert set(map(Requirement, shlex.split(libraries))) == set(map(Requirement, extras[extra]))
-
-
-def test_install_hint_targets_the_running_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """cron does not activate the environment, and uv creates environments without pip."""
-    own = Path(sys.executable).parent
-    found = []
-    for path, module in (own, "pip"), (tmp_path, "pip"), (tmp_path, ""):
-        monkeypatch.setenv("PATH", str(path))
-        with monkeypatch.context() as patch:
-            if not module:
-                patch.setattr(importlib.util, "find_spec", lambda _: None)
-            found.append(install_command("redis").partition(" 'redis")[0])
-    assert found == [
-        "pip install",
-        f"{sys.executable} -m pip install",
-        f"uv pip install --python {sys.executable}",
-    ]
-
-
-def test_install_hint_uses_the_absolute_path_of_an_uninstalled_checkout(monkeypatch: pytest.MonkeyPatch) -> None:
-
-    def unknown(_: str) -> None:
-        raise importlib.metadata.PackageNotFoundError
-
-    monkeypatch.setattr(importlib.metadata, "requires", unknown)
-    assert shlex.split(install_command("redis"))[-1] == f"{ROOT}[redis]"
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ for words in [*COMMANDS, "jobs list"]:
     assert politics(*words.split(), "--help").status == 0, words
 for words in ["work app.py:jobs", "jobs stats", "jobs list"]:
     result = politics(*words.split())
-    assert result.status == 2 and "pip install" in result.err, result
+    assert result.status == 2 and "'jobs' extra" in result.err, result
 """
 
 
