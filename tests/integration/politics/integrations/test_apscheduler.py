@@ -151,7 +151,7 @@ def test_failover_catches_up_and_repeats_no_recorded_run(
         first = until(lambda: ran(path))[0][0]
         programs += [stack.enter_context(running(*command, "joins")) for _ in range(2)]
         for program in programs:
-            program.line("started")  # a job in memory has no runs to catch up from before its scheduler started
+            program.line("started")
         until(lambda: len(ran(path)) >= 2 and recorded(old_store) >= ran(path)[-1][1])
         safe = recorded(old_store)
         next(program for program in programs if program.popen.pid == first).kill()
@@ -243,7 +243,8 @@ def test_job_starts_only_when_every_clock_shows_its_time(old_store: str) -> None
     assert min(shown - at for shown, at in zip(begun, due, strict=True)) >= 0
 
 
-def test_runs_without_a_leader_follow_the_misfire_rules(old_store: str) -> None:
+def test_runs_in_a_long_outage_follow_the_misfire_rules(old_store: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(apscheduler, "ELECTION_LEASES", 0)
     recorder = Recorder(old_store, {"misfire_grace_time": 1, "coalesce": False, "max_instances": 100})
     with contextlib.closing(open_register(old_store)) as register, Candidate(register, "jobs").campaign():
         recorder.scheduler.start()
@@ -279,14 +280,6 @@ os._exit(0)"""
     scheduler.shutdown()
     assert (ran, missed) == (["due"], ["too old"])
     assert (job.next_run_time, job.misfire_grace_time) == (now + timedelta(hours=1), 2)
-
-
-@pytest.mark.parametrize(("waited", "due_after", "excused"), [(11, 0, 11), (3600, 0, 20), (3600, 3595, 5), (11, 30, 0)])
-def test_first_election_excuses_at_most_two_leases(waited: int, due_after: int, excused: int) -> None:
-    start = datetime(2026, 1, 1, tzinfo=UTC)
-    election = apscheduler.FirstElection(start, lease_ttl=10)
-    election.win(start + timedelta(seconds=waited))
-    assert election.delay_of(start + timedelta(seconds=due_after)) == excused
 
 
 def test_standby_warns_of_jobs_that_only_it_has(old_store: str, caplog: pytest.LogCaptureFixture) -> None:

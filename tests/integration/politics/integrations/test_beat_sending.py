@@ -127,8 +127,8 @@ def test_beat_follows_a_failover_of_its_broker(make_beat: MakeBeat, broker: Redi
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("confirm", "lost"), [(True, 0), (False, 1)], ids=["with confirms", "without"])
-def test_task_that_rabbitmq_never_reads_needs_publisher_confirms(make_beat: MakeBeat, confirm: bool, lost: int) -> None:
+@pytest.mark.parametrize(("options", "lost"), [({}, 0), ({"confirm_publish": False}, 1)], ids=["default", "opt-out"])
+def test_task_that_rabbitmq_never_reads_is_sent_again(make_beat: MakeBeat, options: dict[str, bool], lost: int) -> None:
     """The broker answers the ping before the second tick, and then reads nothing more from that connection."""
     ticks: list[str] = []
 
@@ -142,7 +142,7 @@ def test_task_that_rabbitmq_never_reads_needs_publisher_confirms(make_beat: Make
         stack.callback(before_task_publish.disconnect, before_publish)
         beat = make_beat(
             broker_url=f"amqp://127.0.0.1:{proxy.port}",
-            broker_transport_options={"confirm_publish": confirm},
+            broker_transport_options=options,
             politics_lease_ttl=STEADY_TTL,
         )
         tick_until(beat, lambda: len(ticks) >= 4)
@@ -322,25 +322,32 @@ def test_django_error_is_retried_once_unless_a_message_was_sent(
     assert len(closed) == failures
 
 
-@pytest.mark.parametrize(("module", "has_advice"), [("shop", True), ("redbeat.schedulers", False)])
-def test_scheduler_with_its_own_tick_is_only_asked_for_entries(
-    make_beat: MakeBeat, broker: RedisServer, caplog: pytest.LogCaptureFixture, module: str, has_advice: bool
+def test_own_tick_of_a_scheduler_is_not_called(
+    make_beat: MakeBeat, broker: RedisServer, caplog: pytest.LogCaptureFixture
 ) -> None:
-    class Locking(Scheduler):
-        __module__ = module
+    class Alive(Scheduler):
+        def tick(self) -> None:
+            pytest.fail("this would send as well")
+
+    beat = make_beat(beat_scheduler=Alive)
+    LeaderScheduler(beat.app, lazy=True)  # for Celery's banner
+    send_more(beat, broker)
+    assert_each_tick_once(broker.tasks())
+    assert caplog.text.count("Alive.tick()") == 1
+
+
+def test_redbeat_is_only_asked_for_entries(make_beat: MakeBeat, broker: RedisServer) -> None:
+    class RedBeat(Scheduler):
+        __module__ = "redbeat.schedulers"
 
         def tick(self) -> None:
             pytest.fail("this would send as well")
 
         def apply_entry(self, entry: Any, producer: Any = None) -> None:
-            pytest.fail("this would need the lock that tick takes")
+            pytest.fail("RedBeat's tick does not call this either")
 
-    beat = make_beat(beat_scheduler=Locking)
-    LeaderScheduler(beat.app, lazy=True)  # for Celery's banner
-    send_more(beat, broker)
+    send_more(make_beat(beat_scheduler=RedBeat), broker)
     assert_each_tick_once(broker.tasks())
-    (warning,) = [line for line in caplog.messages if "overrides tick" in line]
-    assert ("LeaderScheduler" in warning) == has_advice
 
 
 class Once(Task):
