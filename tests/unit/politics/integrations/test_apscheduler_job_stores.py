@@ -11,7 +11,7 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.cron import CronTrigger
 
-from election import BadPolicy, Candidate, look
+from election import BadPolicy, BadStoreURL, Candidate, look
 from election.stores.memory import MemoryRegister
 from politics.integrations.apscheduler import run_on_leader
 from politics.integrations.apscheduler_runs import NEXT_MS, Progress
@@ -149,3 +149,12 @@ def test_jitter_is_refused_only_in_memory(store, tmp_path, trigger):
         assert job.trigger.jitter is None
     finally:
         scheduler.shutdown()
+
+
+def test_missing_store_is_refused_by_start(monkeypatch):
+    monkeypatch.delenv("POLITICS_STORE", raising=False)
+    scheduler = BackgroundScheduler(timezone=UTC)
+    run_on_leader(scheduler, "jobs")
+    with pytest.raises(BadStoreURL, match="POLITICS_STORE"):
+        scheduler.start()
+    assert not scheduler.running
