@@ -14,7 +14,7 @@ def swallow(term):
     term.lost.wait()
     try:
         term.check()
-    except Exception:
+    except BaseException:
         pass
 
 async def await_canceled_task(term):
@@ -36,13 +36,13 @@ def apps(tmp_path, old_store, monkeypatch):
 
 
 @pytest.mark.parametrize("isolated", [False, True])
-def test_swallowed_stop_request_is_reported(apps, isolated):
+def test_swallowed_stop_request_interrupts_the_run(apps, isolated):
     (apps.folder / "app.py").write_text(PROGRAM.format(isolated=isolated, job="swallow"))
     app = apps.start("app.py")
     until(lambda: "job has started" in apps.read("log"))
     app.terminate()
     assert app.wait(DEADLINE) == 0
-    (warning,) = [line for line in apps.read("log").splitlines() if "check()" in line]
+    (warning,) = [line for line in apps.read("log").splitlines() if "was interrupted" in line]
     assert warning.startswith("WARNING")
     assert "SIGTERM" in warning
 
