@@ -42,6 +42,8 @@ class SignalQueue:
             hangups = [getattr(signal, name) for name in ("SIGHUP", "SIGBREAK") if hasattr(signal, name)]
             self._signals.update(number for number in hangups if signal.getsignal(number) is signal.SIG_DFL)
         self._numbers: queue.SimpleQueue[int] = queue.SimpleQueue()  # reentrant, so safe in a signal handler
+        self.received = set[int]()
+        """Every number that has been put, whether or not `get` has returned it."""
         self._reader, self._writer = socket.socketpair()
         self._writer.setblocking(False)
         self._previous_handlers: dict[int, Any] = {}
@@ -49,6 +51,7 @@ class SignalQueue:
 
     def put(self, number: int) -> None:
         """Add a number and wake the waiting thread. Safe from any thread, even after the block has ended."""
+        self.received.add(number)
         self._numbers.put(number)
         with contextlib.suppress(OSError):  # closed, or full of earlier wake-ups
             self._writer.send(b"!")
