@@ -118,8 +118,10 @@ def test_end_that_was_never_recorded_is_restored_as_running(hosts, on_failover, 
     assert hosts.iterations() == iterations
 
 
-@pytest.mark.parametrize(("when", "iterations"), [("acted on", [1]), ("lost", [1, 1]), ("after the loss", [1])])
-def test_cancel_holds_unless_it_is_lost_before_a_worker_acts(hosts, when, iterations):
+@pytest.mark.parametrize(
+    ("when", "iterations"), [("acted on", [1]), ("seen", [1]), ("unseen", [1, 1]), ("after the loss", [1])]
+)
+def test_cancel_holds_unless_it_is_lost_before_a_worker_has_seen_it(hosts, when, iterations):
     leader = hosts.start(lambda term: term.lost.wait(200))
     hosts.start(kind=Spare)
     hosts.until(20)
@@ -127,9 +129,11 @@ def test_cancel_holds_unless_it_is_lost_before_a_worker_acts(hosts, when, iterat
         Group(GROUP).cancel()
     hosts.until(30)
     hosts.clock.pause(leader)
-    if when == "lost":
+    if when == "seen":
         Group(GROUP).cancel()
     hosts.until(33)
+    if when == "unseen":
+        Group(GROUP).cancel()
     hosts.store.restart()
     hosts.start()
     hosts.until(37)

@@ -163,7 +163,7 @@ def test_worst_incident_comes_first_and_the_list_is_truncated() -> None:
 
 def test_unnamed_locks_and_abandoned_groups_need_no_leader() -> None:
     assert check(row(**FREE | LOCK), after=60, named=False) == (Status.OK, "mailer: free.")
-    assert check(row(**FREE), after=UNUSED_AFTER_SECONDS + 60, named=False)[0] is Status.OK
+    assert check(row(**FREE), after=UNUSED_AFTER_SECONDS + 60, named=False)[0] is Status.WARNING
     assert check(row(**FREE), after=60, named=False)[0] is Status.CRITICAL
     assert check()[0] is Status.UNKNOWN
 

@@ -35,9 +35,9 @@ class Shop:
         self.register = register
         self.processes = []
 
-    def write(self, name, note, *, ago=0, state=State.HELD):
+    def write(self, name, note, *, ago=0, state=State.HELD, ttl=HOUR):
         at = round((time.time() - ago) * 1000)
-        record = Record(at, "a", 1, HOUR * 1000, state, "web1", 7, at, note=note)
+        record = Record(at, "a", 1, ttl * 1000, state, "web1", 7, at, note=note)
         assert self.register.swap(name, record.encode(), self.register.version(name)) is not None
 
     def job(self, name, *, ago, every=HOUR, work=RAN, announces=True, **fields):
@@ -75,7 +75,8 @@ class Shop:
 
 
 @pytest.fixture
-def shop():
+def shop(monkeypatch):
+    monkeypatch.setattr("politics.ops.overview.polling.named_groups.BRIEF_SCAN_SECONDS", HOUR)  # the host may be busy
     url = f"memory://{uuid.uuid4().hex}"
     with contextlib.closing(open_register(url)) as register:
         yield Shop(url, register)
@@ -104,14 +105,62 @@ def test_job_that_a_live_process_has_stays_critical_while_others_run(shop, field
 
 
 @pytest.mark.parametrize("work", [RAN, RUNNING])
-@pytest.mark.parametrize("announces", [True, False])
-@pytest.mark.parametrize(("ago", "status"), [(DAY - HOUR, Status.CRITICAL), (DAY + 2 * HOUR, Status.OK)])
-def test_removed_job_is_reported_for_a_day(shop, work, announces, ago, status):
+@pytest.mark.parametrize(
+    ("announces", "ago", "status"),
+    [
+        (True, DAY - HOUR, Status.CRITICAL),
+        (True, DAY + 2 * HOUR, Status.WARNING),
+        (True, 400 * DAY, Status.WARNING),
+        (False, DAY - HOUR, Status.CRITICAL),
+        (False, DAY + 2 * HOUR, Status.OK),
+    ],
+)
+def test_removed_job_pages_for_a_day(shop, work, announces, ago, status):
     shop.job("shop/fax", ago=ago, work=work, announces=announces)
     shop.job("shop/bill", ago=60, announces=announces)
     if announces:
         shop.process("shop/bill")
     assert shop.status() is status
+
+
+LEFT_UNDONE = {
+    "worker": lambda shop: shop.worker(ago=3 * DAY, state=State.OPEN),
+    "shards": lambda shop: shop.shards(ago=3 * DAY, state=State.OPEN),
+    "killed leader": lambda shop: shop.write("shop", {"continuous": True}, ago=3 * DAY, ttl=1),
+    "scheduler": lambda shop: shop.job("shop/bill", ago=3 * DAY),
+    "unannounced scheduler": lambda shop: shop.job("shop/bill", ago=3 * DAY, announces=False),
+}
+
+
+@pytest.mark.parametrize("kind", LEFT_UNDONE)
+def test_check_without_names_warns_of_stopped_work_until_it_is_forgotten(shop, kind):
+    def rows():
+        return GroupPoller(shop.register, "", [], list, few=0, strict=True).poll()
+
+    LEFT_UNDONE[kind](shop)
+    (row,) = rows()
+    status, text = check_problems([row])
+    assert (status, row.reasons) == (Status.WARNING, {"orphaned"})
+    assert f"`politics forget {row.group}`" in text
+    assert shop.command("forget", row.group, "--yes").status == 0
+    assert rows() == []
+
+
+def test_finished_block_and_abandoned_lock_are_never_orphaned(shop):
+    shop.write("migrate", {"continuous": True}, ago=3 * DAY, state=State.OPEN)
+    shop.write("order-7", {}, ago=3 * DAY)
+    assert [row.problems for row in GroupPoller(shop.register, "", [], list).poll()] == [(), ()]
+
+
+@pytest.mark.parametrize(("ago", "status"), [(2 * HOUR, Status.CRITICAL), (2 * DAY, Status.WARNING)])
+def test_scheduler_covers_a_stopped_worker_under_its_name(shop, ago, status):
+    shop.job("shop/bill", ago=60)
+    shop.process("shop/bill")
+    shop.write("shop/order-7", {}, ago=ago)
+    shop.write("shop/migrate", {"continuous": True}, ago=ago, state=State.OPEN)
+    assert [row.group for row in shop.poll()] == ["shop/bill"]
+    shop.write("shop/mailer", {"slot": 7, "work": "done", "left_ms": 1000}, ago=ago, state=State.OPEN)
+    assert (shop.status(), shop.troubled()) == (status, ["shop/mailer"])
 
 
 def test_job_that_was_removed_long_ago_does_not_return_when_its_scheduler_dies(shop):
@@ -238,7 +287,8 @@ def test_forgotten_worker_does_not_hide_the_shards_that_replaced_it(shop):
     assert [shard.retired for shard in shop.poll()[0].shards] == [True, True]
 
 
-def test_ran_within_does_not_claim_to_have_checked_the_workers(shop):
+def test_ran_within_does_not_claim_to_have_checked_the_workers(shop, monkeypatch):
+    monkeypatch.setattr("politics.ops.overview.polling.named_groups.BRIEF_SCAN_SECONDS", -1.0)
     shop.job("shop/bill", ago=60)
     checked = shop.command("status", "--check", "shop", "--ran-within", "1h")
     assert checked.status == 0

@@ -1,11 +1,21 @@
 """Rows of groups that are known only from their members' announcements."""
 
+from dataclasses import replace
+
 import pytest
 
+from election import Candidate
+from election.observation import Observation
+from election.record import Record, State
+from election.stores.memory import MemoryRegister
 from politics.health.status import LeaseStatus
 from politics.ops.overview.polling.announced import from_announcements
 from politics.ops.overview.row import Row
-from politics.peers.peer import Peer
+from politics.ops.overview.wording import state_label
+from politics.peers.membership import Membership
+from politics.peers.peer import Peer, parse
+from politics.worker.failures import Failures
+from politics.worker.yielding import keeps_failing
 
 
 @pytest.mark.parametrize(("store", "is_unreachable"), [("memcached:1", False), ("", True)])
@@ -15,3 +25,17 @@ def test_members_without_a_leader_are_handing_over_unless_none_has_a_store(store
     assert row.announced
     assert row.lease.leader is None
     assert bool(row.store_error) == is_unreachable
+
+
+@pytest.mark.parametrize(("failures", "label"), [(2, "active"), (3, "failing")])
+def test_member_announces_a_job_that_keeps_failing(failures, label):
+    register = MemoryRegister()
+    record = Record(1, "a", 1, 10_000, State.HELD, "web1", 7, 1, note=Failures(failures, "OSError").note())
+    membership = Membership(Candidate(register, "billing"), register)
+    membership.uses_mdns = False
+    membership.join(lambda: {"billing": Observation(record)}, keeps_failing)
+    try:
+        member = parse(replace(membership.as_peer(), fence=1).properties())
+    finally:
+        membership.leave()
+    assert state_label(from_announcements(Row(LeaseStatus("billing", 0.0), 0.0, members=(member,)))) == label

@@ -17,7 +17,7 @@ from politics.ops.overview.incidents import MAX_INCIDENTS
 from politics.ops.overview.polling.entries import sources_of_waiting, with_each
 from politics.ops.overview.polling.schedulers import with_processes
 from politics.ops.overview.row import Row
-from politics.peers.obstacles import find_broken_sources
+from politics.peers.obstacles import find_broken_sources, find_sources_without_schedule
 from politics.peers.peer import SchedulerPeer, parse
 from politics.peers.timing import job_set_of
 from politics.worker.failures import Failures
@@ -153,6 +153,24 @@ def test_a_broken_source_is_a_warning_that_names_the_process():
     assert (status, "web1:7" in text) == (Status.WARNING, True)
     status, text = check(poll(*entries(30, due=NOW - 120), broken=broken))
     assert (status, text.startswith(SOURCE)) == (Status.CRITICAL, True)
+
+
+@pytest.mark.parametrize(
+    ("lack_a_schedule", "paused", "expected"),
+    [([True, True], False, Status.CRITICAL), ([True, False], False, Status.WARNING), ([True], True, Status.WARNING)],
+)
+def test_a_source_is_critical_if_no_process_has_a_valid_schedule(lack_a_schedule, paused, expected):
+    def process(has_no_schedule):
+        seen = {SOURCE: Observation(None, source_problem=True, has_no_schedule=has_no_schedule)}
+        sources = {
+            "_broken_sources": find_broken_sources(seen),
+            "_sources_without_schedule": find_sources_without_schedule(seen),
+        }
+        return parse(SchedulerPeer("shop/", "a", "web1", 7, "one", **sources).properties())
+
+    processes = {"shop": [*map(process, lack_a_schedule)]}
+    rows = with_each(with_processes([job(SOURCE, **MANUAL, paused=paused)], processes, sees_workers=True))
+    assert check_problems(rows)[0] is expected
 
 
 def test_many_failing_entries_are_paused_with_one_command():

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from election import Lock, look
+from election import Lock, StoreUnavailable, look
 from election.record import State
 from politics import Peer, Scheduler, ShardWorker, StaticQueueWorker, TokenWorker
 from politics.ops.control import retire
@@ -146,10 +146,15 @@ def test_locks_similar_names_and_other_deployments_do_not_count(check, register)
         assert check("reports", stranger) == (Status.OK, ["reports/weekly"], "")
 
 
-def test_scheduler_covers_the_live_workers_under_it_without_a_scan(check, register):
+def time_out():
+    raise StoreUnavailable("timed out")
+
+
+@pytest.mark.parametrize("names", [lambda: None, time_out], ids=["cannot list", "times out"])
+def test_scheduler_covers_the_live_workers_under_it_without_a_listing(check, register, names):
     scheduler("reports", lambda: None)
     KINDS["interval"]()
-    register.names = lambda: pytest.fail("the store was listed")
+    register.names = names
     status, groups, coverage = check("reports", member(GROUP, register))
     assert (status, groups) == (Status.CRITICAL, ["reports/daily", GROUP])
     assert "live workers" in coverage

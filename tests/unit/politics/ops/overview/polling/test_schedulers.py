@@ -65,7 +65,7 @@ def test_a_named_scheduler_stays_critical_but_its_removed_jobs_do_not() -> None:
     write_job(store, "shop/bill", "shop", age=30 * DAY)
     assert check(store) is Status.CRITICAL
     announce(store, "shop")
-    assert check(store) is Status.OK
+    assert check(store) is Status.WARNING
 
 
 def test_a_live_scheduler_is_found_without_a_job_list() -> None:
