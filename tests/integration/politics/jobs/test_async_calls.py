@@ -147,10 +147,13 @@ def test_silent_database_leaves_the_event_loop_and_its_executor_free(
 
         with proxy.holding(proxy.answers):
             waits = [asyncio.create_task(receipt.aresult()) for _ in range(500)]
+            enqueues = [asyncio.create_task(task.alater(4)) for _ in range(4)]
             monkeypatch.setattr("politics.jobs.tasks.receipts.LOCK_TIMEOUT_SECONDS", 0.1)
             with pytest.raises(StoreUnavailable, match="no response"):
                 await receipt.aresult(0.1)
             assert await asyncio.wait_for(loop.getaddrinfo("127.0.0.1", 80), DEADLINE)
+            assert not any(enqueue.done() for enqueue in enqueues)
+        await asyncio.gather(*enqueues)
         async with JobWorker(task.jobs):
             assert await asyncio.gather(*waits) == [8] * 500
 
