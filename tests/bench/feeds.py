@@ -32,11 +32,13 @@ WORK = {"empty work": (empty, sized(20_000, 20), "<= 5"), "work of 10 ms": (ten_
 def consume(store: str, name: str, barrier: Barrier) -> None:
     """Consume a feed. Negative items synchronise the start."""
     work = WORK[name][0]
-    for item in items(name, store=store, lease_ttl=TTL):
-        if item < 0:
-            barrier.wait()
-        else:
-            work(item)
+    numbers = items(name, store=store, lease_ttl=TTL)
+    for item in numbers:
+        with numbers:
+            if item < 0:
+                barrier.wait()
+            else:
+                work(item)
 
 
 def time_feed(store: str, name: str) -> float:
@@ -77,10 +79,12 @@ def time_lines(store: str, name: str, log: Path) -> tuple[float, float]:
     """Return the seconds to read a file through a feed, counted from its first item, and through a plain loop."""
     count, started = 0, 0.0
     with feed(name, lines(log), store=store, progress=False) as offered:
-        for item in items(offered):
+        chunks = items(offered)
+        for item in chunks:
             started = started or time.monotonic()
             for _ in item:
                 count += 1
+            chunks.done()
         ours = time.monotonic() - started
     started = time.monotonic()
     with log.open() as file:

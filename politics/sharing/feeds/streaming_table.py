@@ -1,9 +1,7 @@
 """A pure assignment table for feeds: items arrive over time, results are reduced before they count, and items can fail.
 
 A failure may be caused by the item or by its process. So an item is retried with backoff, and then dead-lettered, which
-counts as done. In a plain loop every failure ends a process, and one poison item must not end them all. So after an
-item has ended one loop, only one more of the existing loops tries it, and never the last one. Loops that start later,
-for example in restarted processes, use up the remaining attempts.
+counts as done.
 """
 
 import math
@@ -69,10 +67,6 @@ class StreamingTable(AssignmentTable):
         self._local_items = {*local_items}
         self._local_deadline = now + local_timeout
         self._lost = lost
-
-        # For `_may_try`: when each newly started loop first joined, and when each item last failed.
-        self._loop_started_at = dict[str, float]()
-        self._failed_at = dict.fromkeys(self.failed_items, now)
 
         for history in self.failed_items.values():
             self._restore_failed_item(history, now)
@@ -160,7 +154,7 @@ class StreamingTable(AssignmentTable):
         return {number: self.failed_items.pop(number) for number in left if number in self.failed_items}
 
     def reserve_newest(self) -> None:
-        """Reserve the item that `grow` has just added, until `carry_over` or `pass_over`.
+        """Reserve the item that `grow` has just added, until `settle` or `pass_over`.
 
         Only an assigned item can be reserved or done. So this frees the unassigned items before it.
         """
@@ -169,18 +163,9 @@ class StreamingTable(AssignmentTable):
         self._free[newest] = RESERVED
         self._assigned = self.size
 
-    def carry_over(self, history: ItemAttempts, old_number: int, now: float) -> None:
-        """Schedule the retry of a reserved item that has failed under `old_number`. That is no new failure."""
-        self.settle(history, now)
-        self._failed_at[history.number] = self._failed_at[old_number]
-
     def pass_over(self, number: int) -> None:
         """Count a reserved item as done, because it is a dead letter under another number."""
         self._finish(number)
-
-    def note_new_loop(self, consumer: str, now: float) -> None:
-        """Record that a loop has just started, as opposed to one that has come over from the previous feeder."""
-        self._loop_started_at.setdefault(consumer, now)
 
     def assign(self, consumer: str, wanted: int, now: float) -> list[ItemAssignment]:
         """See `AssignmentTable.assign`. No consumer gets more than an equal share of the available items."""
@@ -213,7 +198,6 @@ class StreamingTable(AssignmentTable):
         """See `AssignmentTable.leave`. The consumer's items are suspected of having crashed it."""
         session = self.sessions.get(consumer)
         super().leave(consumer, now, reason)
-        self._loop_started_at.pop(consumer, None)
         if session:
             self._suspect([*session.fences], session.worker)
 
@@ -266,34 +250,18 @@ class StreamingTable(AssignmentTable):
         """Apply a stored failure: dead-letter the item, or schedule its retry."""
         self._succeeded_before.setdefault(history.number, self._succeeded())
         self.failed_items[history.number] = history
-        self._failed_at[history.number] = now
         if history.state is AttemptState.DEAD_LETTERED:
             self._finish(history.number)
         else:
             pause = self._backoff(history)
             self._free[history.number] = Availability(now + pause, history.consumer, now + 2 * pause)
 
-    def stranded_items(self, now: float) -> list[ItemAttempts]:
-        """Reserve and return, for dead-lettering, the items that no loop was allowed to try for a session timeout."""
-        if not self.sessions or self.dead_letters >= MAX_DEAD_LETTERS:
-            return []
-        found = [history for history in self.failed_items.values() if self._is_stranded(history, now)]
-        self._free |= {history.number: RESERVED for history in found}
-        return [replace(history, state=AttemptState.DEAD_LETTERED) for history in found]
-
-    def _is_stranded(self, history: ItemAttempts, now: float) -> bool:
-        if not self._is_unreserved(history.number):
-            return False
-        has_waited = self._failed_at[history.number] + self._timeout <= now
-        return has_waited and not any(self._may_try(consumer, history) for consumer in self.sessions)
-
     def due(self, now: float) -> float:
         """See `AssignmentTable.due`."""
-        waits = [self._failed_at[number] + self._timeout for number in self.failed_items if number in self._free]
-        if self._local_items:
-            waits.append(self._local_deadline)
-        upcoming = [at for at in waits if at > now]
-        return min([super().due(now), *upcoming])
+        due = super().due(now)
+        if self._local_items and self._local_deadline > now:
+            return min(due, self._local_deadline)
+        return due
 
     def requeue(self, number: int, *, in_doubt: bool = False) -> None:
         """Requeue an item that counts as done, once it is reread. `in_doubt` means that a consumer may hold it."""
@@ -308,25 +276,8 @@ class StreamingTable(AssignmentTable):
         return payload
 
     def _is_ready(self, number: int, consumer: str, now: float) -> bool:
-        if not super()._is_ready(number, consumer, now):
-            return False
-        if number in self._requeued and number not in self.data:
-            return False  # it has not been reread yet
-        history = self.failed_items.get(number)
-        return history is None or self._may_try(consumer, history)
-
-    def _may_try(self, consumer: str, history: ItemAttempts) -> bool:
-        """Return whether a loop may try a failed item; see the module docstring."""
-        if _was_crash(history):
-            return True  # the process may have died for another reason
-        if history.consumer in self.sessions:
-            return True  # its loop survived the error
-        started_at = self._loop_started_at.get(consumer, -math.inf)
-        if started_at >= self._failed_at[history.number]:
-            return True  # this loop started after the failure
-        has_been_retried = history.attempts > 1
-        is_last_loop = len(self.sessions) <= 1
-        return not has_been_retried and not is_last_loop
+        awaits_reread = number in self._requeued and number not in self.data
+        return not awaits_reread and super()._is_ready(number, consumer, now)
 
     def _suspect(self, numbers: list[int], who: str, *, blame_first: bool = False) -> None:
         """Assign a dead worker's items singly from now on, and count a failure if one item is the likely cause."""

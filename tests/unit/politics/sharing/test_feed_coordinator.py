@@ -404,7 +404,7 @@ def test_renumbered_item_is_retried_by_a_new_loop_even_without_its_history() -> 
         has_joined.set()
         until(lambda: feeder.status()["items"])
         state = stored(feeder.state())
-        assert feeder._table._may_try("new", feeder._table.failed_items[2])
+        assert feeder._table.failed_items[2].attempts == 1
     with coordinator(listing, state=state, store="memory://emptied") as feeder:
         assert drain(feeder) == [0, 2, 3]
 
