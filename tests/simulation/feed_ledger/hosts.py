@@ -12,7 +12,7 @@ from pathlib import Path
 
 import typer
 
-from politics import feed, items
+from politics import FeedIncomplete, feed, items
 from politics.cli import feeds as commands
 from tests.simulation.feed_ledger.processes import Process, rehearsal_with_processes
 from tests.simulation.feed_ledger.sources import Orders
@@ -91,6 +91,9 @@ class Hosts:
                     batch.wait()
                 else:
                     self._loop(items(batch), process)
+        except FeedIncomplete:
+            if self._now() > self._story.repaired_at:
+                self._story.errors.append(f"process {process.number} reported dead letters after their retry")
         except Exception as exc:  # noqa: BLE001 - the judge reports it
             self._story.errors.append(f"process {process.number} raised {exc!r}")
 

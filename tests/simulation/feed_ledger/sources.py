@@ -34,7 +34,7 @@ class Orders:
             case "lines":
                 return lines(self._path, per_item=1)
             case "rows" | "shrinking rows":
-                return rows(self._connect, QUERY, window=8, after=-1)
+                return rows(self._connect, QUERY, window=8)
             case "lazy directory":
                 return lambda: iter(self._listing())
             case _:

@@ -27,7 +27,8 @@ from politics.sharing.coordinator import Endpoint
 from politics.sharing.feeds.attempts import AttemptState, ItemAttempts
 from politics.sharing.feeds.coordinator import MAX_POSITION_BYTES, MAX_REASON_CHARS, FeedCoordinator
 from politics.sharing.feeds.failure_store import FailureStore
-from politics.sharing.feeds.iterables import FunctionSource, as_source, item_checksum
+from politics.sharing.feeds.iterables import FunctionSource, as_source
+from politics.sharing.feeds.checksums import item_checksum
 from politics.sharing.feeds.position import CheckedPosition
 from politics.sharing.feeds.state import FeedState
 from politics.sharing.feeds.streaming_table import StreamingTable
