@@ -9,6 +9,7 @@ from politics import Group, ShardWorker, feed, items
 from politics.integrations.beat_record import Position
 from politics.sharing.feeds.state import FeedState
 from tests.released import releases_from
+from tests.support.feeds import drained
 from tests.support.samples import TTL, load_sample
 
 pytestmark = pytest.mark.parametrize("release", releases_from("1.1.0"))
@@ -35,7 +36,7 @@ def test_feed_keeps_its_length_and_resumes(release):
     register = load_sample(FaultyStore(SystemClock()), release, "feed_length")
     assert FeedState.of(look(register, "numbers")).newest.length == 10
     with feed("numbers", lambda: list(range(10)), store=register, lease_ttl=TTL) as batch:
-        assert sorted(items(batch)) == [4, 5, 6, 7, 8, 9]
+        assert sorted(drained(items(batch))) == [4, 5, 6, 7, 8, 9]
 
 
 def test_beat_keeps_its_failure_beside_its_position(release):

@@ -34,6 +34,7 @@ from politics.integrations.celery import LeaderScheduler
 from politics.jobs import Jobs, JobWorker, NoResult, Queue
 from tests.released import RELEASED, releases_from
 from tests.support.commands import politics
+from tests.support.feeds import drained
 from tests.support.samples import TTL, record_of
 from tests.support.waiting import DEADLINE, until
 
@@ -162,7 +163,7 @@ def test_scheduler_catches_up_from_the_last_tick(
 def test_feed_resumes_at_the_first_unfinished_line(store: str, samples: Path) -> None:
     options: Any = {"store": store, "lease_ttl": TTL}
     with feed("clicks", lines(samples / "clicks.txt", 1), **options):
-        found = [line for some in items("clicks", **options) for line in some]
+        found = [line for some in drained(items("clicks", **options)) for line in some]
     assert found == [f"click {number}" for number in range(8, 20)]
 
 

@@ -16,6 +16,7 @@ from politics.jobs import Jobs, NoResult, Queue
 from politics.peers import peer
 from tests.released import releases_from
 from tests.support.commands import politics
+from tests.support.feeds import drained
 from tests.support.observed_worker import Idle
 from tests.support.samples import TTL, check_leases
 from tests.support.servers.mysql import MySQLServer
@@ -78,11 +79,11 @@ def test_dead_lettered_feed_item_can_be_retried(store):
     assert "no such customer" in found["error"]
     assert politics("feeds", "retry", "numbers", "--store", store).status == 0
     with feed("numbers", lambda: range(5), store=store, lease_ttl=TTL) as offered:
-        assert list(items(offered)) == [3]
+        assert drained(items(offered)) == [3]
 
 
 def test_feed_of_rows_resumes(store, samples):
     query = "SELECT id FROM orders WHERE id > ? ORDER BY id LIMIT ?"
     source = rows(lambda: sqlite3.connect(samples / "orders.db"), query, 2)
     with feed("orders", source, store=store, lease_ttl=TTL) as offered:
-        assert [row[0] for batch in items(offered) for row in batch] == [5, 6, 7, 8, 9, 10]
+        assert [row[0] for batch in drained(items(offered)) for row in batch] == [5, 6, 7, 8, 9, 10]

@@ -10,6 +10,7 @@ from politics.sharing.feeds.state import FeedState
 from politics.worker.cron.job_list import read_job_list
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from tests.released import releases_from
+from tests.support.feeds import drained
 from tests.support.samples import TTL, load_sample
 
 pytestmark = pytest.mark.parametrize("release", releases_from("1.3.0"))
@@ -19,7 +20,7 @@ def test_feed_with_unassigned_items_resumes(release):
     register = load_sample(FaultyStore(SystemClock()), release, "unassigned_items")
     assert FeedState.of(look(register, "numbers")).newest.is_unassigned
     with feed("numbers", lambda: list(range(1000)), store=register, lease_ttl=TTL) as batch:
-        assert sorted(items(batch)) == list(range(4, 1000))
+        assert sorted(drained(items(batch))) == list(range(4, 1000))
 
 
 def test_overflow_mark_leads_to_the_job_that_the_list_lacks(release):

@@ -9,6 +9,7 @@ from politics import feed, items
 from politics.sharing.feeds.position import END_NOT_READ
 from politics.sharing.feeds.state import FeedState
 from tests.released import releases_from
+from tests.support.feeds import drained
 from tests.support.samples import TTL, load_sample
 
 
@@ -17,4 +18,4 @@ def test_feed_whose_end_was_not_read_resumes(release):
     register = load_sample(FaultyStore(SystemClock()), release, "unread_end")
     assert FeedState.of(look(register, "numbers")).newest.length == END_NOT_READ
     with feed("numbers", lambda: iter(range(10)), store=register, lease_ttl=TTL) as batch:
-        assert sorted(items(batch)) == [4, 5, 6, 7, 8, 9]
+        assert sorted(drained(items(batch))) == [4, 5, 6, 7, 8, 9]

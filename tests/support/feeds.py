@@ -1,10 +1,13 @@
 """Helpers for the tests of feeds."""
 
 
+def done_one_by_one(work):
+    """Yield each item of `items(…)`, and mark it as done when the next is requested."""
+    for item in work:
+        yield item
+        work.done()
+
+
 def drained(work):
     """Mark each item of `items(…)` as done, and return them all."""
-    found = []
-    for item in work:
-        with work:
-            found.append(item)
-    return found
+    return list(done_one_by_one(work))

@@ -51,6 +51,7 @@ class Hosts:
         self._hosts = range(len(plan.roles))
         self._numbers = itertools.count(1)
         self._processes = {}
+        self._incomplete = set()  # the processes that ended with `FeedIncomplete`
         self._rng = random.Random()
         self._start_all()
         while not self._story.ledger and self._now() < EXIT_SECONDS:
@@ -73,10 +74,19 @@ class Hosts:
         self._wait_for_exits()
         if not self._story.errors:
             self._story.repaired_at = self._now()
-            if self.retry():
+            if self._check_endings_and_retry():
                 self._start_all()
                 self._wait_for_exits()
+                self._check_endings_and_retry()
         return copy.deepcopy(self._story)
+
+    def _check_endings_and_retry(self):
+        """Every script must have raised `FeedIncomplete` if `feeds retry` finds dead letters, and none otherwise."""
+        has_dead_letters = self.retry()
+        for number in sorted(self._running()):
+            if (number in self._incomplete) != has_dead_letters:
+                self._story.errors.append(f"process {number} ended wrongly; there are dead letters: {has_dead_letters}")
+        return has_dead_letters
 
     # The script.
 
@@ -92,8 +102,7 @@ class Hosts:
                 else:
                     self._loop(items(batch), process)
         except FeedIncomplete:
-            if self._now() > self._story.repaired_at:
-                self._story.errors.append(f"process {process.number} reported dead letters after their retry")
+            self._incomplete.add(process.number)
         except Exception as exc:  # noqa: BLE001 - the judge reports it
             self._story.errors.append(f"process {process.number} raised {exc!r}")
 

@@ -244,8 +244,8 @@ while not used:
     "politics-orders-source": """
 from politics import feed, items
 with feed("orders", map(use_database, range(3)), store="memory://", progress=False) as offered:
-    for _ in items(offered):
-        pass
+    for _ in (work := items(offered)):
+        work.done()
 """,
     "politics-logs": """
 import pickle, socket

@@ -8,6 +8,7 @@ import pytest
 
 from politics import Group, feed, items
 from tests.support import commands
+from tests.support.feeds import done_one_by_one
 from tests.support.processes import running, suspend
 from tests.support.waiting import STEADY_TTL, until
 
@@ -154,6 +155,6 @@ def test_repeated_option_with_one_value_is_reported():
 def test_cancel_says_that_it_does_not_apply_to_a_feed(name):
     store = f"memory://{name}"
     with feed(name, ["Ann"], store=store) as batch:
-        answers = [commands.politics("cancel", name, "--store", store) for _ in items(batch)]
+        answers = [commands.politics("cancel", name, "--store", store) for _ in done_one_by_one(items(batch))]
     answers.append(commands.politics("cancel", name, "--store", store))  # after it has finished
     assert [(ended.status, "is a feed" in ended.said) for ended in answers] == [(1, True)] * 2

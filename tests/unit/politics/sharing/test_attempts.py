@@ -1,11 +1,6 @@
 """Retries and dead-lettering of failed feed items."""
 
-import gc
-import inspect
 import json
-import signal
-import sys
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
@@ -28,7 +23,6 @@ from politics.sharing.feeds.coordinator import MAX_POSITION_BYTES
 from politics.sharing.feeds.failure_store import FailureStore, failure_record_name
 from politics.sharing.feeds.streaming_table import StreamingTable
 from politics.sharing.progress import Progress
-from tests.support.awkward_errors import with_unreadable_source
 
 pytestmark = pytest.mark.slow
 

@@ -25,12 +25,12 @@ from politics import feed, rows
 from politics.sharing.assignment_table import FIRST_RETRY_SECONDS, ItemOutcome, first_fence, next_batch_size
 from politics.sharing.coordinator import Endpoint
 from politics.sharing.feeds.attempts import AttemptState, ItemAttempts
+from politics.sharing.feeds.checksums import item_checksum
 from politics.sharing.feeds.coordinator import MAX_POSITION_BYTES, MAX_REASON_CHARS, FeedCoordinator
 from politics.sharing.feeds.failure_store import FailureStore
 from politics.sharing.feeds.iterables import FunctionSource, as_source
-from politics.sharing.feeds.checksums import item_checksum
 from politics.sharing.feeds.position import CheckedPosition
-from politics.sharing.feeds.state import FeedState
+from politics.sharing.feeds.state import DEAD_LETTERS_KEY, FeedState
 from politics.sharing.feeds.streaming_table import StreamingTable
 from politics.sharing.progress import MAX_LISTED_FREE, WINDOW_ITEMS, Progress
 from tests.support.waiting import SOON, until
@@ -290,7 +290,8 @@ def test_items_can_finish_or_fail_before_the_new_feeder_rereads_them() -> None:
         until(lambda: feeder.state().position == 8)
         (last,) = feeder.exchange("a", [], 9, 2) or ()
         assert (last.number, last.data) == (8, "108")
-        assert feeder.exchange("a", [(8, last.fence, "done", None)], 1, 2) is None
+        with pytest.raises(LookupError, match=DEAD_LETTERS_KEY):
+            feeder.exchange("a", [(8, last.fence, "done", None)], 1, 2)
     with coordinator(slowly, state=replace(feeder.state(), complete=False, retry_request="again")) as feeder:
         (again,) = feeder.exchange("a", [], 9) or ()
         assert (again.number, again.data) == (6, "106")
@@ -359,10 +360,14 @@ def positions_in(source: Any) -> list[Any]:
 def drain(feeder: FeedCoordinator, consumer: str = "a") -> list[Any]:
     """Finish every item of the feed, and return them."""
     given = []
-    assignments = feeder.exchange(consumer, [], 1)
-    while assignments:
-        given += [json.loads(each.data) for each in assignments]
-        assignments = feeder.exchange(consumer, [(each.number, each.fence, "done", None) for each in assignments], 1)
+    finished = []
+    try:
+        while assignments := feeder.exchange(consumer, finished, 1):
+            given += [json.loads(each.data) for each in assignments]
+            finished = [(each.number, each.fence, "done", None) for each in assignments]
+    except LookupError as exc:
+        if exc.args != (DEAD_LETTERS_KEY, feeder.state().dead_letters):
+            raise
     return given
 
 

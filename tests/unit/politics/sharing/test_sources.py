@@ -64,7 +64,7 @@ QUERY = "SELECT id, url FROM clicks WHERE id > ? ORDER BY id LIMIT ?"
 
 def test_every_source_resumes_at_each_of_its_positions(log: Path, shop: Path) -> None:
     sources: list[Any] = [
-        lines(log, per_item=1),
+        lines(log, per_item=1, errors="backslashreplace"),
         rows(lambda: sqlite3.connect(shop), QUERY, window=3),
         rows(lambda: sqlite3.connect(shop), QUERY, window=3, per_item=4),
         rows(lambda: sqlite3.connect(shop), QUERY.replace("id", "url"), window=4, after=""),
@@ -239,11 +239,51 @@ def test_wrong_order_is_rejected_for_every_type_of_key(kind: str, order: str) ->
         items(ranked_rows(kind, order))
 
 
-def test_items_inserted_among_the_finished_ones_are_reported(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("kind", [list, iter, lambda made: lambda: made], ids=["list", "generator", "function"])
+@pytest.mark.parametrize(
+    "now",
+    ["bcdfhjlnp", "0123456789bdfhjlnp", "alnp", "anp", "0123456789np"],
+    ids=["one", "more than were read", "in a directory", "in a directory, after more work", "many in a directory"],
+)
+def test_items_inserted_among_the_finished_ones_restart_the_feed(kind: Any, now: str) -> None:
     positions = [found[1] for found in as_source([*"bdfhjlnp"]).begin(None) if found]
-    resumed = as_source([*"bcdfhjlnp"]).resumed(positions[4], positions[6])
-    assert [found and found[0] for found in resumed] == [*"lnp"]
-    assert "1 new item" in caplog.text
+    with pytest.raises(SourceChanged) as changed:
+        next(as_source(kind([*now])).resumed(positions[4], positions[7]))
+    assert changed.value.position == 0
+
+
+def test_list_is_searched_to_its_end_for_the_previous_feeders_items() -> None:
+    positions = [found[1] for found in as_source([*"abc"]).begin(None) if found]
+    with pytest.raises(SourceChanged):
+        next(as_source([*range(3 * REPLAY_ITEMS), *"abc"]).resumed(positions[0], positions[2]))
+
+
+def test_generator_that_would_have_to_start_again_stops_the_feed() -> None:
+    numbers = range(2 * REPLAY_ITEMS)
+    *_, (_, position), _, (_, newest) = filter(None, as_source(numbers).begin(None))
+    with pytest.raises(CannotTravel, match="function"):
+        next(as_source(iter([-1, *numbers])).resumed(position, newest))
+
+
+@pytest.mark.parametrize("lowest", [-(2**62), -5, 0, -0.5, "", "!"])
+def test_rows_reads_the_lowest_keys(lowest: Any) -> None:
+    query = f"SELECT id FROM (SELECT {lowest!r} AS id UNION SELECT 'x') WHERE id > ? ORDER BY id LIMIT ?"
+    assert items(rows(lambda: sqlite3.connect(":memory:"), query)) == [[(lowest,)], [("x",)]]
+
+
+def test_rows_works_with_a_driver_that_refuses_numbers_beyond_the_columns_type() -> None:
+    class Cursor(sqlite3.Cursor):
+        def execute(self, sql: str, values: Any = (), /) -> Any:
+            if isinstance(values[0], int) and values[0] < -(2**31):
+                raise sqlite3.DataError(f'value "{values[0]}" is out of range for type integer')
+            return super().execute(sql, values)
+
+    class Connection(sqlite3.Connection):
+        def cursor(self, *_: Any) -> Any:  # type: ignore[override]
+            return Cursor(self)
+
+    query = "SELECT id FROM (SELECT -7 AS id) WHERE id > ? ORDER BY id LIMIT ?"
+    assert items(rows(lambda: sqlite3.connect(":memory:", factory=Connection), query)) == [[(-7,)]]
 
 
 def test_generator_replays_only_its_recent_items() -> None:
@@ -259,7 +299,7 @@ def test_generator_replays_only_its_recent_items() -> None:
     [
         ("abcdefgh", "cdefgh"),
         ("bcdefgh", "cdefgh"),  # finished items were removed, like processed files
-        ("0abcdefgh", "cdefgh"),
+        ("0abcdefgh", 0),
         ("ABCDEFGH", "CDEFGH"),  # different values on each read, such as random numbers
         ("aBcdefgh", "cdefgh"),  # processing modified an item
         ("cdefgh", "cdefgh"),
@@ -396,8 +436,7 @@ def test_failed_item_is_found_although_a_later_feeder_counted_in_a_shorter_list(
 def test_failed_item_is_found_after_items_were_inserted_among_the_finished_ones() -> None:
     positions = [each[1] for each in as_source(lambda: [*"defghi"]).begin(None) if each]
     source = as_source(lambda: [*"abdefghi"])
-    *_, (_, before_i), (_, newest) = filter(None, source.resumed(positions[2], positions[-1]))
-    assert source.found_again(before_i, 0, newest) == "i"
+    assert source.found_again(positions[-2], 0, positions[-1]) == "i"
 
 
 def test_repaired_item_is_found_by_position() -> None:
