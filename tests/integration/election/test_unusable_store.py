@@ -136,12 +136,9 @@ def test_missing_home_directory_requires_an_explicit_store(
     for variable in ("HOME", "XDG_STATE_HOME", "POLITICS_STORE"):
         monkeypatch.delenv(variable, raising=False)
     monkeypatch.setattr(pwd, "getpwuid", unknown_user)
-    ended = politics(*command, cwd=tmp_path)
     if command == ("status",):  # it needs no store
-        assert ended.status == 0
-    else:
+        assert politics(*command, cwd=tmp_path).status == 0
+    for store in ("local://", "sqlite:///~/leases.db"):
+        ended = politics(command[0], "--store", store, *command[1:], cwd=tmp_path)
         assert ended.status == 2
         assert "home directory" in ended.said
-    ended = politics(command[0], "--store", "sqlite:///~/leases.db", *command[1:], cwd=tmp_path)
-    assert ended.status == 2
-    assert "home directory" in ended.said

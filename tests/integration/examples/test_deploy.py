@@ -96,11 +96,11 @@ def test_stopping_the_lock_form_of_the_unit_is_a_success(old_store: str) -> None
     assert statuses == {int(status) for status in unit_setting("SuccessExitStatus")}
 
 
-def test_unit_without_a_store_warns_and_uses_its_state_directory(tmp_path: Path) -> None:
+def test_unit_keeps_the_local_store_in_its_state_directory(tmp_path: Path) -> None:
     assert unit_setting("StateDirectory") == ["%i"]
     variables = dict(setting.split("=", 1) for setting in unit_setting("Environment"))
     state = variables["XDG_STATE_HOME"].replace("%S", str(tmp_path)).replace("%i", "mailer")
-    env = {"XDG_STATE_HOME": state, "HOME": os.devnull, "POLITICS_STORE": ""}  # a dynamic user has no home
+    env = {"XDG_STATE_HOME": state, "HOME": os.devnull, "POLITICS_STORE": "local://"}  # a dynamic user has no home
     with running(POLITICS, "run", f"{MAILER}:Mailer", env=env) as process:
         process.line("this host only")
         process.line("sending as leader")

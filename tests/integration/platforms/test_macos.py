@@ -90,13 +90,11 @@ def test_gss_encryption_is_off_unless_requested(
     assert printed.split() == [mode, mode]
 
 
-DEFAULT_STORE = """
+LOCAL_STORE = """
 import logging, runpy, sys
 logging.basicConfig(stream=sys.stdout)
-from election.stores import notices
-from election.stores.default_store import choose_lock_store
-notices.merge(notices.Notices(worker_store="memcached://localhost"))
-print(choose_lock_store(None, "stock"))
+from politics import Lock
+Lock("stock", store="local://").locked()
 sys.argv = ["politics", "status", "mailer"]
 try:
     runpy.run_module("politics", run_name="__main__")
@@ -105,18 +103,16 @@ except SystemExit:  # there is no leader
 """
 
 
-def test_default_store_url_is_quoted_for_the_shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_store_url_is_quoted_for_the_shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its path contains a space, in "Application Support"."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("XDG_STATE_HOME")
-    printed = on_a_mac(DEFAULT_STORE, tmp_path)
+    printed = on_a_mac(LOCAL_STORE, tmp_path)
     store = f"sqlite:///{tmp_path}/Library/Application Support/politics/politics.db"
     assert store in printed
-    pasted = re.findall(r"(?:'stock' uses|store:) (.*?)(?:, so|$)", printed, re.M)
-    assert len(pasted) == 2, printed
-    for text in pasted:
-        command = f'export POLITICS_STORE={text} && printf %s "$POLITICS_STORE"'
-        assert subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=True).stdout == store
+    (pasted,) = re.findall(r"store: (.*)", printed)
+    command = f'export POLITICS_STORE={pasted} && printf %s "$POLITICS_STORE"'
+    assert subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=True).stdout == store
 
 
 DOCTOR = """

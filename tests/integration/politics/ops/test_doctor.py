@@ -209,10 +209,10 @@ def test_new_sqlite_file_is_advice_and_an_unusable_path_is_a_danger(tmp_path: Pa
     assert "cannot be used" in of_level("danger", findings)
 
 
-def test_default_store_is_advice_and_memory_store_is_a_danger(tmp_path: Path) -> None:
+def test_missing_store_is_advice_and_memory_store_is_a_danger(tmp_path: Path) -> None:
     status, findings = doctor(XDG_STATE_HOME=str(tmp_path))
     assert status == 0
-    assert "on this host only" in of_level("advice", findings, "store")
+    assert "refuse to start" in of_level("advice", findings, "store")
     status, findings = doctor(POLITICS_STORE="memory://")
     assert status == 1
     assert "each process leads" in of_level("danger", findings, "store")
