@@ -22,6 +22,14 @@ def local_file() -> Path:
         ) from exc
 
 
+def is_local_file(path: Path) -> bool:
+    """Return whether `path` is the file of `local://`."""
+    try:
+        return path == local_file()
+    except BadStoreURL:
+        return False
+
+
 def local_file_url() -> str:
     """Return the SQLite URL that `local://` stands for. Raises as `local_file` does."""
     return f"sqlite:///{local_file()}"

@@ -44,7 +44,7 @@ def _(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("hosts", "nodes", "warns"),
+    ("hosts", "nodes", "is_refused"),
     [
         (["cache.example.com"], TWO_NODES, True),
         (["TWO.example.com."], TWO_NODES, False),
@@ -55,20 +55,22 @@ def _(monkeypatch: pytest.MonkeyPatch) -> None:
         (["cache.example.com"], b"", False),
     ],
 )
-def test_cluster_endpoint_works_with_a_warning(own_memcached, own_log, hosts, nodes, warns):
+def test_only_a_possible_cluster_endpoint_is_refused(own_memcached, hosts, nodes, is_refused):
     with ClusterNode(own_memcached, nodes) as node:
-        addresses = ",".join(f"{host}:{node.port}" for host in hosts)
-        with client(f"memcached://{addresses}") as register:
-            assert register.swap("a", b"", None)
-    assert ("configuration endpoint" in own_log.text) is warns
+        url = "memcached://" + ",".join(f"{host}:{node.port}" for host in hosts)
+        if is_refused:
+            assert "configuration endpoint" in permanent_error(url)
+        else:
+            with client(url) as register:
+                assert register.swap("a", b"", None)
 
 
-def test_doctor_advises_against_a_cluster_endpoint(own_memcached):
+def test_doctor_reports_a_cluster_endpoint(own_memcached):
     with ClusterNode(own_memcached, TWO_NODES) as node:
         url = f"memcached://cache.example.com:{node.port}?timeout={SOON:g}"
         result = politics("doctor", "--json", "--store", url, POLITICS_INTERFACES="127.0.0.1")
     levels = [found["level"] for found in json.loads(result.out) if "configuration endpoint" in found["text"]]
-    assert levels == ["advice"]
+    assert levels == ["danger"]
 
 
 def test_memcachier_is_refused_by_name(memcached):

@@ -123,7 +123,7 @@ from politics.ops.doctor.network import check_network
 for finding in check_host(probe.measure_host()):
     print(finding.text, finding.remedy)
 for path in ("/Users/ada/politics.db", "/Volumes/my data/politics.db", "/Volumes/nas/politics.db"):
-    print(probe._filesystem(Path(path)))
+    print(probe.filesystem_of(Path(path)))
 network_probe.PROBE_GROUPS[4] = "127.0.0.1"  # joining fails, as if macOS denied access
 print(*(finding.remedy for finding in check_network(network_probe.measure_network())))
 """

@@ -1,4 +1,4 @@
-"""A member of a `(str, Enum)` gets one warning, and only where it is not stored or announced by its value."""
+"""A member of a `(str, Enum)` is stored and announced by its value, or else refused."""
 
 import contextlib
 import enum
@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from election import open_register
-from politics import Lock, ReadWriteLock, Registry, Scheduler, Semaphore, ShardWorker, TokenWorker, feed, items
+from election import BadPolicy, open_register
+from politics import Lock, ReadWriteLock, Registry, Scheduler, Semaphore, ShardWorker, TokenWorker, feed
 from tests.support.waiting import DEADLINE, until
 
 
@@ -33,10 +33,6 @@ def names():
 @pytest.fixture
 def store(tmp_path):
     return f"sqlite:///{tmp_path}/leases.db"
-
-
-def warnings_in(caplog):
-    return [message for message in caplog.messages if ".value" in message]
 
 
 def stored_names(store):
@@ -91,64 +87,44 @@ def use_job(name, store):
     use_scheduler("shop", store, job=name)
 
 
+def use_feed(name, store):
+    with feed(name, [], store=store):
+        pass
+
+
+@pytest.mark.parametrize("use", [use_lock, use_reader, use_waiting_writer, use_worker])
+def test_member_is_stored_by_its_value(use, names, store):
+    use(names.STOCK, store)
+    assert {name.partition("/")[0] for name in stored_names(store)} == {"stock"}
+
+
 @pytest.mark.parametrize(
-    ("use", "options", "is_formatted"),
+    ("use", "options"),
     [
-        (use_lock, "", False),
-        (use_lock, "?prefix=staging", True),
-        (use_semaphore, "", True),
-        (use_reader, "", False),
-        (use_waiting_writer, "", True),
-        (use_worker, "", False),
-        (use_worker, "?prefix=staging", True),
-        (use_shards, "", True),
-        (use_scheduler, "", True),
-        (use_job, "", True),
+        (use_lock, "?prefix=staging"),
+        (use_semaphore, ""),
+        (use_worker, "?prefix=staging"),
+        (use_shards, ""),
+        (use_scheduler, ""),
+        (use_job, ""),
+        (use_feed, ""),
     ],
 )
-def test_warning_matches_what_is_stored(use, options, is_formatted, names, store, caplog):
-    use(names.STOCK, store + options)
-    assert any(f"{names.STOCK}" in name for name in stored_names(store + options)) == is_formatted
-    assert len(warnings_in(caplog)) == int(is_formatted)
+def test_member_is_refused_where_its_stored_name_would_differ(use, options, names, store):
+    with pytest.raises(BadPolicy, match=r"\.value"):
+        use(names.STOCK, store + options)
+    assert stored_names(store) == []
+    use(names.STOCK.value, store + options)
 
 
-@pytest.mark.parametrize("failures", [0, 1])
-def test_feed_is_reported_once_it_stores_a_failed_item(failures, names, store, caplog):
-    with feed(names.STOCK, ["order"], store=store) as batch:
-        work = items(batch)
-        for attempt, _ in enumerate(work):
-            with work:
-                if attempt < failures:
-                    raise OSError("out of stock")
-    assert len(warnings_in(caplog)) == failures
-
-
-@pytest.mark.parametrize("uses_mdns", [True, False])
-def test_service_name_is_reported_only_over_mdns(uses_mdns, names, store, caplog):
-    with Registry(uuid.uuid4().hex, store=None if uses_mdns else store) as registry:
-        registry.register(names.STOCK, url="http://localhost:8000")
-    assert len(warnings_in(caplog)) == int(uses_mdns)
-
-
-def test_each_class_is_reported_once(names, store, caplog):
-    use_semaphore(names.STOCK, store)
-    use_semaphore(names.PRICES, store)
-    [warning] = warnings_in(caplog)
-    assert f"{names.STOCK}" in warning
-
-
-def test_str_enum_is_not_reported(store, caplog):
+def test_str_enum_is_accepted(store):
     use_semaphore(enum.StrEnum("Names", ["STOCK"]).STOCK, store)
-    assert warnings_in(caplog) == []
+    assert all(name.startswith("stock/") for name in stored_names(store))
 
 
-def test_group_that_is_announced_over_mdns_is_reported(names, store, caplog):
-    run_until(Mailer(group=names.STOCK, store=store), lambda: warnings_in(caplog))
-    assert f"{names.STOCK}" in warnings_in(caplog)[0]
-
-
-@pytest.mark.parametrize("uses_mdns", [True, False])
-def test_metadata_is_reported_only_over_mdns(uses_mdns, names, store, caplog):
-    with Registry(uuid.uuid4().hex, store=None if uses_mdns else store) as registry:
-        registry.register(uuid.uuid4().hex, url="http://localhost:8000", metadata={"table": names.STOCK})
-    assert len(warnings_in(caplog)) == int(uses_mdns)
+def test_member_is_announced_over_mdns_by_its_value(names):
+    app = uuid.uuid4().hex
+    with Registry(app) as provider, Registry() as client:
+        provider.register(names.STOCK, url="http://localhost:8000", metadata={"table": names.PRICES})
+        (found,) = until(lambda: client.providers(f"distributed://{app}/stock"))
+        assert found.metadata == {"table": "prices"}

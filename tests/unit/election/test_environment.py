@@ -52,21 +52,17 @@ def test_urls_select_the_same_store(form: str, monkeypatch: pytest.MonkeyPatch, 
 
 
 @pytest.mark.parametrize("url", ["sqlite:///{folder}/app.db ", "etcd://localhost/shop ", "zookeeper://localhost/shop "])
-def test_final_space_stays_where_data_may_exist(url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_final_space_is_refused_where_data_may_exist(url: str, tmp_path: Path) -> None:
     (tmp_path / "app.db ").touch()
-    url = url.format(folder=tmp_path)
-    assert public_url(open_register(url)) == url
-    assert "ends in a space" in caplog.text
+    with pytest.raises(BadStoreURL, match="space"):
+        open_register(url.format(folder=tmp_path))
 
 
 @pytest.mark.parametrize("comment", [" # production", "\t#production", "  # see https://wiki.example.com/?page=1"])
 @pytest.mark.parametrize("url", ["sqlite:///{folder}/app.db", "etcd://localhost/shop", "zookeeper://localhost/shop"])
-def test_comment_stays_with_a_warning(
-    url: str, comment: str, tmp_path: Path, own_log: pytest.LogCaptureFixture
-) -> None:
-    url = url.format(folder=tmp_path) + comment
-    assert trim_url(url) == url
-    assert "comment" in own_log.records[-1].getMessage().replace(str(tmp_path), "")
+def test_comment_that_would_enter_a_name_is_refused(url: str, comment: str, tmp_path: Path) -> None:
+    with pytest.raises(BadStoreURL, match="ends in a comment"):
+        open_register(url.format(folder=tmp_path) + comment)
 
 
 @pytest.mark.parametrize(
@@ -80,9 +76,8 @@ def test_comment_stays_with_a_warning(
         "postgresql://app:pass # word@localhost/shop",
     ],
 )
-def test_hash_that_selects_no_other_store_gets_no_warning(url: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_hash_that_selects_no_other_store_is_accepted(url: str) -> None:
     assert trim_url(url) == url
-    assert "comment" not in caplog.text
 
 
 @pytest.mark.parametrize(

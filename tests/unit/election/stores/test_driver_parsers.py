@@ -154,7 +154,7 @@ def variables(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
     [
         (BOTH, ""),
         (BOTH, "a/shop"),
-        (BOTH, ":6000/shop"),
+        (BOTH, ":6000/shop?host=/run/postgresql"),
         (BOTH, "[::1]:6000"),
         # Encoded values
         (BOTH, "app%40a:p+%2B%2F@a/shop+1"),

@@ -44,6 +44,11 @@ def modes_in_use(url: str) -> set[object]:
     return {register._settings["sslmode"], conninfo_to_dict(server._conninfo)["sslmode"]}
 
 
+def is_lone_ssl_true(*options: str) -> bool:
+    ssl_true = {"ssl=true", "ssl=%74rue", "ssl=1"}
+    return bool(ssl_true & {*options}) and {*options} <= ssl_true | {"requiressl=0", "requiressl=1"}
+
+
 @pytest.mark.parametrize("scheme", SPELLINGS)
 def test_stricter_option_wins_in_either_order(scheme: str) -> None:
     modes = list(SPELLINGS[scheme])
@@ -53,6 +58,9 @@ def test_stricter_option_wins_in_either_order(scheme: str) -> None:
         stricter = max(mode_of[first], mode_of[second], key=modes.index)
         if mode_of[second] == modes[0] and stricter != modes[0]:
             with pytest.raises(BadStoreURL, match="conflicts"):
+                modes_in_use(url)
+        elif scheme == "postgresql" and is_lone_ssl_true(first, second):
+            with pytest.raises(BadStoreURL, match="verify-full"):
                 modes_in_use(url)
         else:
             assert modes_in_use(url) == {stricter}, url
@@ -76,7 +84,7 @@ def test_mysql_always_checks_a_given_ca(options: str, mode: str) -> None:
     "url",
     [
         "mysql://localhost/shop?ca={file}&ssl-mode=DISABLED",
-        "postgresql://localhost/shop?sslmode=require&sslrootcert={file}&sslrootcert=",
+        "postgresql://localhost/shop?sslmode=require&sslrootcert={file}&sslrootcert=system",
         "postgresql://localhost/shop?channel_binding=require&channel_binding=disable",
         "rediss://localhost?ssl_check_hostname=true&ssl_check_hostname=false",
         "rediss://localhost?ssl_check_hostname=true&ssl_cert_reqs=none",
