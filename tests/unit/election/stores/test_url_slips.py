@@ -64,7 +64,9 @@ def test_url_that_only_resembles_a_slip_is_accepted(url, own_log):
 
 @pytest.mark.parametrize("scheme", ["etcd", "zookeeper", "mysql"])
 def test_percent_encoding_keeps_the_literal_name(scheme):
-    assert "$STAGE # a " in open_register(f"{scheme}://localhost/%24STAGE%20%23%20a%20").settings.prefix
+    register = open_register(f"{scheme}://localhost/%24STAGE%20%23%20a%20")
+    settings = register._settings if scheme == "mysql" else register.settings
+    assert "$STAGE # a " in settings.prefix
 
 
 @pytest.mark.parametrize("use", [open_register, Queue])

@@ -212,7 +212,7 @@ def test_clock_rate_is_a_lower_and_an_upper_bound() -> None:
     ("change", "level", "text"),
     [
         ({"error": "readonly"}, Level.DANGER, "cannot be used: readonly"),
-        ({"filesystem": "nfs4"}, Level.DANGER, "network file system (nfs4)"),
+        ({"filesystem": "nfs4", "is_on_network_drive": True}, Level.DANGER, "network file system (nfs4)"),
         ({"filesystem": "overlay"}, Level.ADVICE, "container"),
         ({"old_enough": False}, Level.ADVICE, "one lease (10 s)"),
     ],
