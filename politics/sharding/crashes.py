@@ -18,8 +18,7 @@ PROBATION_SECONDS = 60.0
 class EarlyCrashes:
     """The count that one owner has inherited, and when it took the shard, on its own clock.
 
-    It is stored apart from the job's failures, because older releases report the first of those, and a single crash is
-    an ordinary failover.
+    It is stored apart from the job's failures, because a single crash is an ordinary failover.
     """
 
     count: int = 0

@@ -95,7 +95,7 @@ def _is_locked_anywhere(location: str) -> bool:
 
 
 def _is_open_but_deleted(path: Path, location: str) -> bool:
-    """Return whether a process has a deleted file open at this path or location. Older releases take fewer locks."""
+    """Return whether a process has a deleted file open here. A read of /proc/locks is not atomic, and can miss it."""
     for descriptor in glob.iglob("/proc/[0-9]*/fd/*"):
         with contextlib.suppress(OSError):
             target = os.readlink(descriptor)

@@ -3,8 +3,8 @@
 A URL with a driver, such as `postgresql+psycopg://`, follows SQLAlchemy's rules. A plain `postgresql://` may be meant
 for either, so it follows libpq's rules, except where they give a useless result.
 
-A URL is rejected if it could work under both sets of rules and reach different tables. Processes of an older release
-may be following libpq's rules, and would elect a leader of their own.
+A URL is rejected if it could work under both sets of rules and reach different tables. Its leases may be stored under
+either reading, and choosing the wrong one would elect a second leader.
 """
 
 import os
