@@ -94,6 +94,24 @@ def test_finished_feed_does_not_count(check, register):
     assert check("reports") == (Status.OK, ["reports/weekly"], "")
 
 
+@pytest.mark.parametrize("lease_state", [State.OPEN, State.HELD], ids=["released", "feeder killed afterwards"])
+def test_dead_letters_are_a_warning_until_their_feed_is_forgotten(lease_state, check, register, fake_clock):
+    write_feed_without_feeder(register, FeedState(complete=True, dead_letters=2), lease_state=lease_state)
+    write_feed_without_feeder(register, FeedState(complete=True), "reports/later")
+    assert check("reports") == (Status.WARNING, [GROUP, "reports/weekly"], "")
+    retire(register, GROUP, look(register, GROUP).fence)
+    assert check("reports") == (Status.OK, ["reports/weekly"], "")
+
+
+def test_old_dead_letters_are_a_warning_in_a_check_without_names(fake_store, fake_clock):
+    register = fake_store.link()
+    write_feed_without_feeder(register, FeedState(complete=True, dead_letters=2))
+    fake_clock.advance(20 * 24 * 3600)
+    status, text = check_problems(GroupPoller(register, "", [], list, strict=True).poll())
+    assert status is Status.WARNING
+    assert "2 dead letters" in text
+
+
 def test_feed_that_was_left_unfinished_is_critical(check, register):
     write_feed_without_feeder(register, FeedState())
     assert check("reports") == (Status.CRITICAL, [GROUP, "reports/weekly"], "")
