@@ -8,7 +8,7 @@ Additional invariants:
 
 - No tick starts twice without `takeover`.
 - A tick runs if it becomes due while the record names it as the next, unless a process whose schedule lacks that tick
-  then starts up, or runs a tick of its own.
+  then starts up, runs a tick of its own, or had found another schedule in the record when it started.
 - A process starts no tick that its schedule lacks. It only reruns interrupted ones.
 """
 
@@ -21,7 +21,7 @@ from politics import Scheduler, Term
 from politics.scheduling import job_watch
 from politics.scheduling.dispatcher import Dispatcher
 from politics.worker.agenda import Assignment, tick_ms
-from politics.worker.cron import ticks
+from politics.worker.cron import forecast, ticks
 from politics.worker.cron.agenda import TickAgenda
 from politics.worker.instants import NEVER_MS
 from tests.simulation.breakages import Breakage
@@ -52,6 +52,8 @@ class DeploymentWorld(SchedulerWorld):
         """The tick in the record."""
         self.writers: set[int] = set()
         """The IDs of the processes that have written the record."""
+        self.newer: set[int] = set()
+        """The IDs of those that found another schedule at their start."""
         self.discarded = 0
         self.store.landed = self.landed
         self.after(0.0, self.start_worker, "frequent")
@@ -124,10 +126,15 @@ class DeploymentWorld(SchedulerWorld):
         self.last = ticks.read_note(record.note)
         is_first_write = record.pid not in self.writers
         self.writers.add(record.pid)
-        if replaced is None or replaced.following is None or replaced.following > record.at_ms:
+        if replaced is None or replaced.following is None:
+            return
+        if is_first_write and not self.has_tick(record.pid, replaced.following):
+            self.newer.add(record.pid)
+        if replaced.following > record.at_ms:
             return
         has_run = self.last is not None and (self.last.at, self.last.work) != (replaced.at, replaced.work)
-        if (is_first_write or has_run) and not self.has_tick(record.pid, replaced.following):
+        may_repair = record.pid in self.newer and record.at_ms >= replaced.following + forecast.OVERDUE_MS
+        if (is_first_write or has_run or may_repair) and not self.has_tick(record.pid, replaced.following):
             self.required.discard(replaced.following)
             self.discarded += 1
         else:
@@ -143,7 +150,7 @@ class DeploymentWorld(SchedulerWorld):
 
 
 class ImpatientAgenda(TickAgenda):
-    """Replaces another schedule's next tick once it is long overdue, as if that schedule's processes had gone."""
+    """Replaces another schedule's next tick once it is long overdue, even if that schedule is the newer one."""
 
     def _replace_at(self) -> int:
         known = self._tick
@@ -182,7 +189,7 @@ CAUGHT = (
     ),
     Breakage(
         "ticks",
-        "a process replaces another schedule's overdue tick",
+        "a process replaces a newer schedule's overdue tick",
         50_000,
         ((job_watch, "TickAgenda", ImpatientAgenda),),
         kinds=DEPLOYMENT_FAULTS,

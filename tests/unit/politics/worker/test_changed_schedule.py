@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from politics import Group, Scheduler, Term, TokenWorker
+from politics.health.local import local_report
 from politics.runtime.daemon import Daemon
 from politics.testing import TwoWorkers, WorkerClock
 
@@ -164,24 +165,38 @@ def test_process_with_a_rarer_schedule_leaves_an_overdue_tick_to_a_restarting_on
     assert ran == [day(1, 0, 2)]
 
 
-def leave_an_overdue_tick(fake_clock: WorkerClock, new: Scheduler) -> None:
-    """Start `new` in a rolling deployment, during which the old process runs one more tick."""
+def roll_out(fake_clock: WorkerClock, new: Scheduler, overlap: float = 40) -> None:
+    """Start `new` in a rolling deployment, during which the old process runs further ticks."""
     with release(FREQUENT, []):
         fake_clock.advance(100)
         new.start()
-        fake_clock.advance(40)
-    fake_clock.advance_to(day(1, 0, 7))
-    assert Group("shop").status().problems
+        fake_clock.advance(overlap)
 
 
+@pytest.mark.parametrize("overlap", [40, 7200])
 @pytest.mark.parametrize("schedule", [None, NIGHTLY])
-def test_restart_clears_the_overdue_tick_of_a_job_that_became_rarer(
-    fake_clock: WorkerClock, ran: list[datetime], schedule: str | None
+def test_rolling_deployment_to_a_rarer_schedule_is_never_late(
+    fake_clock: WorkerClock, ran: list[datetime], schedule: str | None, overlap: float
 ) -> None:
     new = release(schedule, ran)
-    leave_an_overdue_tick(fake_clock, new)
-    new.stop()
-    with release(schedule, ran):
-        fake_clock.advance(15)
-        assert not Group("shop").status().problems
+    roll_out(fake_clock, new, overlap)
+    for _ in range(30):
+        fake_clock.advance(10)
+        assert not local_report(new, "shop/bills").problems
+    assert not Group("shop").status().problems
     assert ran == []
+    fake_clock.advance_to(day(1, 3, 1))
+    assert ran == ([day(1, 3)] if schedule else [])
+
+
+def test_process_that_was_once_the_newer_one_leaves_a_later_schedule_its_tick(
+    fake_clock: WorkerClock, ran: list[datetime]
+) -> None:
+    roll_out(fake_clock, release(NIGHTLY, ran))
+    fake_clock.advance_to(day(1, 2) + timedelta(seconds=20))
+    with release(FREQUENT, ran):
+        fake_clock.advance(20)
+    fake_clock.advance_to(day(1, 2, 3) + timedelta(seconds=30))
+    with release(FREQUENT, ran):
+        fake_clock.advance(10)
+    assert ran == [day(1, 2, 2)]

@@ -60,7 +60,7 @@ def test_a_job_that_some_process_may_have_is_not_orphaned(rows, other):
     assert (found.orphaned, found.problems) == (False, ())
 
 
-def test_late_job_that_a_process_has_warns_of_a_restart_after_a_schedule_change():
+def test_late_job_that_a_process_has_is_critical():
     result, text = check_problems([judge([job("shop/bill", due_in=-120)], [process("shop/bill")])])
     assert result is Status.CRITICAL
-    assert "changed the schedule" in text
+    assert "restart" in text
