@@ -1,6 +1,6 @@
 """What a run costs when far more jobs are due together than a scheduler has threads.
 
-Each job has a full history. This checkout, an earlier release and APScheduler have a process each, and take turns.
+Each job has a full history. This checkout, the previous release and APScheduler have a process each, and take turns.
 """
 
 import compileall
@@ -27,7 +27,7 @@ from politics.worker.history.recorder import local_run
 from politics.worker.history.runs import DONE, MAX_RUNS, encode_runs, history_key
 from tests.bench import sized
 from tests.bench.election import Row, free
-from tests.released import packages_of
+from tests.released import PREVIOUS, packages_of
 from tests.support.processes import ROOT
 from tests.support.registers import with_timeout
 from tests.support.servers.memcached import Memcached
@@ -35,7 +35,6 @@ from tests.support.servers.redis import RedisServer
 from tests.support.waiting import SOON, until
 
 PROGRAM = Path(__file__).with_name("_burst_costs.py")
-BASELINE = "1.7.0"
 """The release against which the aims were set."""
 KINDS = ("fixed jobs", "entries")
 JOBS = sized(1000, 3)
@@ -85,7 +84,7 @@ def scheduler(packages: Path, kind: str, url: str, count: int) -> Iterator[Calla
 
 def run_rows(store: str, url: str, kind: str) -> Iterator[Row]:
     """Measure an idle process's memory, and then the runs of jobs that return at once."""
-    contenders = {"ours": (ROOT, kind), BASELINE: (packages_of(BASELINE), kind)}
+    contenders = {"ours": (ROOT, kind), PREVIOUS: (packages_of(PREVIOUS), kind)}
     if store == "redis":
         contenders["APScheduler"] = (ROOT, "APScheduler")
     with contextlib.ExitStack() as stack:
@@ -100,11 +99,11 @@ def run_rows(store: str, url: str, kind: str) -> Iterator[Row]:
         figure = f"{costs['ours']:.2f} / {costs[other]:.2f} {unit}"
         return f"{setting}: {what} / {other}", figure, f"{costs['ours'] / costs[other]:.2f}", aim
 
-    yield compare("idle memory", megabytes, "MB", BASELINE, "<= 1.05")
-    yield compare("CPU for a run", cpu_ms, "ms", BASELINE, "<= 0.7")
+    yield compare("idle memory", megabytes, "MB", PREVIOUS, "<= 1.05")
+    yield compare("CPU for a run", cpu_ms, "ms", PREVIOUS, "<= 1.1")
     if store == "redis":
         yield compare("CPU for a run", cpu_ms, "ms", "APScheduler", "")
-        figure = f"{requests['ours']:.1f}, and {requests[BASELINE]:.1f} in {BASELINE}"
+        figure = f"{requests['ours']:.1f}, and {requests[PREVIOUS]:.1f} in {PREVIOUS}"
         yield f"{setting}: requests / runs", figure, f"{requests['ours']:.1f}", "<= 6"
 
 
@@ -147,7 +146,7 @@ def read_rows() -> Iterator[Row]:
 
 
 def rows() -> Iterator[Row]:
-    for packages in (ROOT, packages_of(BASELINE)):  # a process that has to compile its imports keeps more memory
+    for packages in (ROOT, packages_of(PREVIOUS)):  # a process that has to compile its imports keeps more memory
         for package in ("politics", "election", "discovery"):
             compileall.compile_dir(packages / package, quiet=1)
     for kind in KINDS:
@@ -155,5 +154,5 @@ def rows() -> Iterator[Row]:
             with new_server() as server:
                 yield from run_rows(store, server.url, kind)
         yield ending_row("this checkout", ROOT, kind, "<= 1.2")
-    yield ending_row(BASELINE, packages_of(BASELINE), KINDS[0], "")
+    yield ending_row(PREVIOUS, packages_of(PREVIOUS), KINDS[0], "")
     yield from read_rows()

@@ -1,4 +1,4 @@
-"""The CPU time of `politics lock` and `politics call`, against release 1.7.0. It includes starting Python."""
+"""The CPU time of `politics lock` and `politics call`, against the previous release. It includes starting Python."""
 
 import contextlib
 import os
@@ -14,9 +14,9 @@ from election import open_register
 from tests.bench import sized
 from tests.bench.election import Row, free
 from tests.bench.status import cpu_seconds_of_children, install_both
+from tests.released import PREVIOUS
 from tests.support.servers.memcached import Memcached
 
-BASELINE = "1.7.0"
 PAIRS = sized(15, 1)
 
 
@@ -40,7 +40,7 @@ def rows() -> Iterator[Row]:
         contextlib.closing(open_register(server.url)) as register,
         Registry("bench", interfaces=["127.0.0.1"]) as registry,
     ):
-        baseline, current = install_both(BASELINE, Path(folder))
+        baseline, current = install_both(PREVIOUS, Path(folder))
         free(register, "report")
         url = registry.register("Orders", Orders(), shared=True)
         for name, arguments in {"politics lock": "report -- true", "politics call": f"{url} count"}.items():
@@ -50,4 +50,4 @@ def rows() -> Iterator[Row]:
                     seconds.append(cpu_seconds(packages, f"{name} {arguments}", server.url))
             theirs, ours = map(statistics.mean, costs.values())  # a median would be rounded to the clock's 10 ms
             figure = f"{1000 * ours:.0f} ms / {1000 * theirs:.0f} ms"
-            yield f"{name}, CPU / that of {BASELINE}", figure, f"{ours / theirs:.2f}", "<= 0.75"
+            yield f"{name}, CPU / that of {PREVIOUS}", figure, f"{ours / theirs:.2f}", "<= 1.1"

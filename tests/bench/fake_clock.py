@@ -1,4 +1,4 @@
-"""What simulated time costs in CPU: `fast_forward` against `advance`, and `advance` against release 0.8.0."""
+"""What simulated time costs in CPU: `fast_forward` against `advance`, and `advance` against the previous release."""
 
 import subprocess
 import sys
@@ -11,7 +11,7 @@ from politics import Scheduler, Term, TokenWorker
 from politics.testing import Rehearsal
 from tests.bench import sized
 from tests.bench.election import Row
-from tests.released import packages_of
+from tests.released import PREVIOUS, packages_of
 from tests.support.processes import ROOT
 
 START = datetime(2030, 3, 15, tzinfo=UTC)
@@ -20,7 +20,6 @@ DAYS = sized(31, 1)
 SAMPLE_SECONDS = sized(600, 10)
 ROUNDS = sized(4, 1)
 SCHEDULES = ["30 2 * * *", "0 3 * * *", "0 6 * * 1", "0 4 1 * *", "0 18 * * 1-5"]
-BASELINE = "0.8.0"
 ADVANCE_PROGRAM = """
 import sys
 import time
@@ -102,12 +101,12 @@ def hour_row() -> Row:
     released = 0.0
     for _ in range(ROUNDS):  # alternate, because a machine's speed varies
         current += advance_in_subprocess(ROOT) / ROUNDS
-        released += advance_in_subprocess(packages_of(BASELINE)) / ROUNDS
+        released += advance_in_subprocess(packages_of(PREVIOUS)) / ROUNDS
     return (
-        "fake clock: an hour of advance with a nightly worker, CPU against 0.8.0",
+        f"fake clock: an hour of advance with a nightly worker, CPU against {PREVIOUS}",
         f"{current:.1f} s, {released:.1f} s",
         f"{current / released:.2f}",
-        "<= 0.5",
+        "<= 1.1",
     )
 
 

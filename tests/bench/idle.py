@@ -1,4 +1,4 @@
-"""What two idle processes cost, in store traffic and CPU, against 0.4.0 running at the same time.
+"""What two idle processes cost, in store traffic and CPU, against the previous release running at the same time.
 
 Each release has its own memcached, whose counters give the traffic.
 """
@@ -15,11 +15,10 @@ from typing import NamedTuple
 
 from tests.bench import sized
 from tests.bench.election import Row
-from tests.released import unpack
+from tests.released import PREVIOUS, unpack
 from tests.support.processes import ROOT
 from tests.support.servers.memcached import Memcached
 
-BASELINE = "0.4.0"
 SETTLE_SECONDS = sized(20.0, 0.0)
 """Enough for the first election in a new memcached, and for the announcements of a new process."""
 IDLE_SECONDS = sized(60.0, 0.5)
@@ -102,13 +101,13 @@ def compare(kind: str, baseline: Path, folder: str) -> Iterator[Row]:
         after = [deployment.usage() for deployment in both]
     for field, what in enumerate(("keys read or written", "store bytes", "CPU milliseconds")):
         old, new = ((end[field] - start[field]) / IDLE_SECONDS for start, end in zip(before, after, strict=True))
-        figure = f"{new:.1f} a second, {old:.1f} with 0.4.0"
+        figure = f"{new:.1f} a second, {old:.1f} with {PREVIOUS}"
         yield f"idle {kind}: {what}", figure, f"{new / old if old else 1:.2f}", "<= 1.1"
 
 
 def rows() -> Iterator[Row]:
     """Yield the rows of this benchmark."""
     with tempfile.TemporaryDirectory() as folder:
-        baseline = unpack(BASELINE, Path(folder, "baseline"))
+        baseline = unpack(PREVIOUS, Path(folder, "baseline"))
         for kind in KINDS:
             yield from compare(kind, baseline, folder)

@@ -1,4 +1,4 @@
-"""The CPU time of an idle provider with 500 services in a store, against release 1.7.0.
+"""The CPU time of an idle provider with 500 services in a store, against the previous release.
 
 A provider signs its services again once a minute. Both releases run side by side for that minute.
 """
@@ -12,11 +12,10 @@ from subprocess import check_output
 from discovery.registry.offer import SIGNATURE_REFRESH_SECONDS
 from tests.bench import sized
 from tests.bench.election import Row
-from tests.released import packages_of
+from tests.released import PREVIOUS, packages_of
 from tests.support.processes import ROOT
 from tests.support.servers.memcached import Memcached
 
-BASELINE = "1.7.0"
 SERVICES = sized(500, 2)
 PERIOD_SECONDS = sized(SIGNATURE_REFRESH_SECONDS, 0.5)
 PROGRAM = f"""
@@ -42,6 +41,6 @@ def cpu_seconds(packages: Path) -> float:
 
 def rows() -> Iterator[Row]:
     with ThreadPoolExecutor() as pool:
-        baseline, current = pool.map(cpu_seconds, [packages_of(BASELINE), ROOT])
-    what = f"an idle provider of {SERVICES} signed services, CPU a minute / that of {BASELINE}"
-    yield what, f"{1000 * current:.0f} ms / {1000 * baseline:.0f} ms", f"{current / baseline:.2f}", "<= 0.2"
+        baseline, current = pool.map(cpu_seconds, [packages_of(PREVIOUS), ROOT])
+    what = f"an idle provider of {SERVICES} signed services, CPU a minute / that of {PREVIOUS}"
+    yield what, f"{1000 * current:.0f} ms / {1000 * baseline:.0f} ms", f"{current / baseline:.2f}", "<= 1.1"

@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.bench import sized
 from tests.bench.election import Row
-from tests.released import RELEASED, packages_of
+from tests.released import PREVIOUS, packages_of
 from tests.support.processes import ROOT
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.postgresql import PostgreSQLServer
@@ -46,7 +46,7 @@ def take_turns(new_server: Callable[[], Any], leader: Path, follower: Path) -> l
 
 
 def rows() -> Iterator[Row]:
-    released = packages_of(RELEASED[-1])
+    released = packages_of(PREVIOUS)
     for store, new_server in {"redis": RedisServer, "memcached": Memcached, "postgresql": PostgreSQLServer}.items():
         # On PostgreSQL, the process that goes first is slower even beside the same release, so each goes first once.
         leading = take_turns(new_server, ROOT, released)

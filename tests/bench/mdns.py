@@ -1,4 +1,4 @@
-"""Discovery on zeroconf against the last release with its own mDNS code: latency, CPU and memory.
+"""Discovery over mDNS, against the previous release: latency, CPU and memory.
 
 Set BENCH_MDNS_WORKERS (default `50,100`) and BENCH_MDNS_SECONDS (default 20) for a shorter run.
 """
@@ -16,10 +16,9 @@ from pathlib import Path
 
 from tests.bench import sized
 from tests.hosts.network import INSIDE, Network, require
-from tests.released import unpack
+from tests.released import PREVIOUS, unpack
 from tests.support.processes import ROOT
 
-BASELINE = "0.3.0.dev0"
 WORKER_COUNTS = [int(count) for count in os.environ.get("BENCH_MDNS_WORKERS", sized("50,100", "2")).split(",")]
 SECONDS = float(os.environ.get("BENCH_MDNS_SECONDS", sized("20", "2")))
 """How long workers settle, and then how long their CPU time is measured."""
@@ -112,22 +111,22 @@ def rows():
     require()
     environment = {name: value for name, value in os.environ.items() if not name.startswith("POLITICS_")}
     with tempfile.TemporaryDirectory() as directory:
-        baseline = unpack(BASELINE, Path(directory))
+        baseline = unpack(PREVIOUS, Path(directory))
         # Compiling at import time would inflate the memory of whichever tree has no bytecode yet.
         packages = [tree / package for tree in (baseline, ROOT) for package in ("politics", "election", "discovery")]
         subprocess.run([sys.executable, "-m", "compileall", "-q", *packages], check=True)
         command = [*INSIDE, sys.executable, "-m", __name__, baseline, ROOT]
         results = json.loads(subprocess.check_output(command, cwd=ROOT, env=environment))
     old, new = (1000 * seconds for seconds in results["latency"])
-    figure = f"{new:.1f} ms ({BASELINE}: {old:.1f})"
+    figure = f"{new:.1f} ms ({PREVIOUS}: {old:.1f})"
     yield "mDNS: registration visible on another host", figure, "", ""
     for count in WORKER_COUNTS:
         (old, _), (new, _) = results[str(count)]
-        figure = f"{new:.1%} of a core ({BASELINE}: {old:.1%})"
-        yield f"mDNS: CPU of {count} announcing workers, against {BASELINE}", figure, f"{new / old:.2f}", "<= 1.25"
+        figure = f"{new:.1%} of a core ({PREVIOUS}: {old:.1%})"
+        yield f"mDNS: CPU of {count} announcing workers, against {PREVIOUS}", figure, f"{new / old:.2f}", "<= 1.1"
     old, new = (resident / 1e6 for _, resident in results["1"])
-    figure = f"{new:.1f} MB ({BASELINE}: {old:.1f})"
-    yield "mDNS: additional memory of a worker, against 5 MB", figure, f"{(new - old) / 5:.2f}", "<= 1"
+    figure = f"{new:.1f} MB ({PREVIOUS}: {old:.1f})"
+    yield f"mDNS: memory of a worker, against {PREVIOUS}", figure, f"{new / old:.2f}", "<= 1.1"
 
 
 if __name__ == "__main__":

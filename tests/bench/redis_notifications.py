@@ -1,4 +1,4 @@
-"""What Redis's change notifications cost an idle standby, and how fast they hand a lock over, against 0.9.0."""
+"""What Redis's change notifications cost an idle standby, and how fast they hand a lock over."""
 
 import contextlib
 import os
@@ -13,12 +13,10 @@ from pathlib import Path
 from election import Lock, open_register
 from tests.bench import sized
 from tests.bench.election import Row
-from tests.released import packages_of
+from tests.released import PREVIOUS, packages_of
 from tests.support.processes import ROOT
 from tests.support.servers.redis import RedisServer
 
-BASELINE = "0.9.0"
-"""Release 0.9.0, which subscribes to a pattern."""
 WRITES_PER_SECOND = 600
 """As many as 300 brief locks cause."""
 ROUNDS, ROUND_SECONDS = sized((5, 5.0), (1, 0.3))
@@ -66,7 +64,7 @@ class Program:
 
 
 def sources() -> dict[str, Path]:
-    return {"today": ROOT, "0.9.0": packages_of(BASELINE)}
+    return {"today": ROOT, PREVIOUS: packages_of(PREVIOUS)}
 
 
 def write_unrelated_cells(url: str, rate: int) -> None:
@@ -94,7 +92,7 @@ def standby_rows() -> Iterator[Row]:
             seconds = time.monotonic() - started
             for release, standby in standbys.items():
                 shares[release, rate].append((standby.ask() - before[release]) / seconds)
-    for release, aim in (("today", "<= 1.5"), ("0.9.0", "")):
+    for release, aim in (("today", "<= 1.5"), (PREVIOUS, "")):
         quiet = statistics.median(shares[release, 0])
         busy = statistics.median(shares[release, WRITES_PER_SECOND])
         what = f"redis, {release}: CPU of an idle standby beside {WRITES_PER_SECOND} writes a second / beside none"
@@ -102,10 +100,7 @@ def standby_rows() -> Iterator[Row]:
 
 
 def handover_row(name_of_round: str, kind: str) -> Row:
-    """Time from our release of a lock until a waiting process holds it. The two releases take turns.
-
-    Each has its own server, or the pattern would wake 0.9.0 during our handovers too.
-    """
+    """Time from our release of a lock until a waiting process holds it. The two releases take turns."""
     with contextlib.ExitStack() as stack:
         urls = {release: stack.enter_context(RedisServer()).url for release in sources()}
         contenders = {release: Program(stack, CONTENDER, urls[release], path) for release, path in sources().items()}
@@ -123,9 +118,14 @@ def handover_row(name_of_round: str, kind: str) -> Row:
                     released_at = time.monotonic()
                 samples[release].append(contender.receive() - released_at)
     seconds = statistics.median(samples["today"])
-    baseline = statistics.median(samples["0.9.0"])
+    baseline = statistics.median(samples[PREVIOUS])
     figure = f"{seconds * 1000:.2f} ms ({baseline * 1000:.2f} ms)"
-    return f"redis: handover of a contended lock with {kind} / 0.9.0", figure, f"{seconds / baseline:.2f}", "<= 1.05"
+    return (
+        f"redis: handover of a contended lock with {kind} / {PREVIOUS}",
+        figure,
+        f"{seconds / baseline:.2f}",
+        "<= 1.05",
+    )
 
 
 def rows() -> Iterator[Row]:

@@ -1,4 +1,4 @@
-"""How long `politics status` takes with two workers, compared with release 0.8.0. The time includes starting Python."""
+"""How long `politics status` takes with two workers, against the previous release. That includes starting Python."""
 
 import compileall
 import contextlib
@@ -15,13 +15,11 @@ from pathlib import Path
 
 from tests.bench import sized
 from tests.bench.election import Row
-from tests.released import unpack
+from tests.released import PREVIOUS, unpack
 from tests.support.processes import ROOT, python
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import until
 
-BASELINE = "0.8.0"
-"""Release 0.8.0."""
 PAIRS = sized(21, 1)
 WORKER = """
 import sys
@@ -76,7 +74,7 @@ def compare(what: str, baseline: Path, current: Path, words: tuple[str, ...], ai
 def rows() -> Iterator[Row]:
     group = f"bench-{secrets.token_hex(4)}"
     with contextlib.ExitStack() as stack:
-        baseline, current = install_both(BASELINE, Path(stack.enter_context(tempfile.TemporaryDirectory())))
+        baseline, current = install_both(PREVIOUS, Path(stack.enter_context(tempfile.TemporaryDirectory())))
         store = stack.enter_context(Memcached()).url
         for _ in range(2):
             stack.enter_context(python(WORKER, group, store))
@@ -86,6 +84,6 @@ def rows() -> Iterator[Row]:
             return shown.count(" standby\n") == 1 and "no leader" not in shown
 
         until(has_leader_and_standby)
-        yield compare("politics status, two workers / 0.8.0", baseline, current, ("--store", store), "<= 1")
+        yield compare(f"politics status, two workers / {PREVIOUS}", baseline, current, ("--store", store), "<= 1.1")
         check = ("--check", group, "--store", store)
-        yield compare("status --check, which listens for 1 s / 0.8.0", baseline, current, check, "")
+        yield compare(f"status --check, which listens for 1 s / {PREVIOUS}", baseline, current, check, "")

@@ -1,4 +1,4 @@
-"""The CPU load of a scheduler with 1,000 idle jobs on ZooKeeper, against release 1.7.0. It polls them every second."""
+"""The CPU load of a scheduler with 1,000 idle jobs on ZooKeeper, against the previous release."""
 
 import contextlib
 import subprocess
@@ -10,13 +10,12 @@ from election import open_register
 from tests.bench import sized
 from tests.bench.election import Row, free
 from tests.bench.idle_jobs import JOBS, NAMES, START_SECONDS, has_settled
-from tests.released import packages_of
+from tests.released import PREVIOUS, packages_of
 from tests.support.processes import ROOT
 from tests.support.registers import with_timeout
 from tests.support.servers.zookeeper import ZooKeeper
 from tests.support.waiting import SOON, until
 
-BASELINE = "1.7.0"
 SAMPLES = sized(5, 1)
 """Their median counts, because at first a scheduler goes through its records once more."""
 SAMPLE_SECONDS = sized(5, 1)
@@ -54,7 +53,7 @@ def share_of_a_core(packages: Path, url: str) -> float:
 
 def rows() -> Iterator[Row]:
     with ZooKeeper() as server:
-        baseline = share_of_a_core(packages_of(BASELINE), server.url)
+        baseline = share_of_a_core(packages_of(PREVIOUS), server.url)
         current = share_of_a_core(ROOT, server.other_url)
-    what = f"zookeeper: {JOBS:,} idle jobs, CPU / that of {BASELINE}"
-    yield what, f"{current:.1%} / {baseline:.1%} of a core", f"{current / baseline:.2f}", "<= 0.15"
+    what = f"zookeeper: {JOBS:,} idle jobs, CPU / that of {PREVIOUS}"
+    yield what, f"{current:.1%} / {baseline:.1%} of a core", f"{current / baseline:.2f}", "<= 1.1"

@@ -13,7 +13,7 @@ from redis.exceptions import RedisError
 
 from election.runtime.forks import ProcessLocal
 from election.stores.redis import permissions, subscription
-from tests.released import packages_of
+from tests.released import PREVIOUS, packages_of
 from tests.support.certificates import make_certificates
 from tests.support.commands import politics
 from tests.support.processes import free_port, running
@@ -335,14 +335,13 @@ while not (news.wait() and register.read("answer")):
 """Writes one cell, and waits for the notification of another."""
 
 
-def test_release_that_uses_the_pattern_and_this_one_hear_each_other(server):
+def test_previous_release_and_this_one_hear_each_other(server):
     url = f"{server.url}?timeout={SOON:g}"
     with client(url) as register:
         question = subscribed(register, "question")
-        released = ("env", f"--chdir={packages_of('0.9.0')}", sys.executable)
+        released = ("env", f"--chdir={packages_of(PREVIOUS)}", sys.executable)
         with running(*released, "-c", EXCHANGE, url) as process:
             until(lambda: question.count > 1 and register.read("question"))
-            assert server.client.pubsub_numpat() == 1
             register.swap("answer", b"!", None)
             assert process.result()[0] == 0
 

@@ -10,7 +10,7 @@ import pytest
 
 from election import Candidate, FenceGuard, LeasePolicy, StaleFence, look
 from tests.contract.conftest import Stores, released_kinds
-from tests.released import IN_CI, RELEASED, run_released
+from tests.released import PREVIOUS, RELEASED, run_released
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import DEADLINE
 
@@ -38,7 +38,7 @@ os._exit(0)
     [(FIRST, "sqlite"), (FIRST, "memcached"), *((release, "sharded") for release in LATER)]
     + [
         pytest.param(
-            release, *each.values, marks=each.marks if release in IN_CI else [*each.marks, pytest.mark.nightly]
+            release, *each.values, marks=each.marks if release == PREVIOUS else [*each.marks, pytest.mark.nightly]
         )
         for release in LATER
         for each in released_kinds()

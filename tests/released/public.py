@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from tests.released import RELEASED, unpack
+from tests.released import PREVIOUS, unpack
 from tests.released.losses import Public
 from tests.released.running import PROGRAMS, Stage
 from tests.support.processes import ROOT
@@ -74,7 +74,7 @@ def today(part: str, folder: Path, released: Collection[str]) -> Public:
     Args:
         part: one of `PARTS`.
         folder: an empty directory for the programs that are run.
-        released: the released names. They are looked up directly, because deprecated ones are not in any `__all__`.
+        released: the names in the last release's manual.
     """
     if part == "names":
         return names(importable(released))
@@ -93,7 +93,7 @@ def importable(released: Collection[str]) -> set[str]:
 def user_facing_text(root: Path) -> str:
     """Return a version's user-facing text: guides, examples, and the docstrings of the modules in the reference."""
     pages = {root / "README.md", *root.glob("docs/**/*.md"), *root.glob("examples/**/*.py")}
-    inner = {root / "docs" / "design.md", root / "docs" / "proof.md"}
+    inner = {path for stem in ("design", "proof", "upgrades") for path in root.glob(f"docs/{stem}*.md")}
     text = "\n".join(page.read_text() for page in sorted(pages - inner))
     modules = [pkgutil.resolve_name(path) for path in re.findall(r"^::: ([\w.]+)$", text, re.MULTILINE)]
     return "\n".join([text, *(inspect.getdoc(each) or "" for each in modules if inspect.ismodule(each))])
@@ -335,10 +335,9 @@ def installation() -> Public:
 
 
 def write(root: Path) -> None:
-    """Write the snapshot of the imported version, whose files are in `root`. Previously public names stay public."""
-    before = json.loads(SNAPSHOT.read_text())["names"]
+    """Write the snapshot of the imported version, whose files are in `root`."""
     text = user_facing_text(root)
-    found = {"names": names(documented(text) | importable(before), text)}
+    found = {"names": names(documented(text), text)}
     for part in PARTS[1:]:
         with tempfile.TemporaryDirectory() as folder:
             found[part] = today(part, Path(folder), ())
@@ -348,7 +347,7 @@ def write(root: Path) -> None:
 def main() -> None:
     """Take the snapshot in a subprocess that imports the last release instead of the working tree."""
     with tempfile.TemporaryDirectory() as folder:
-        unpack(RELEASED[-1], Path(folder), *PACKAGES, "README.md", "docs", "examples", "pyproject.toml")
+        unpack(PREVIOUS, Path(folder), *PACKAGES, "README.md", "docs", "examples", "pyproject.toml")
         paths = {"PYTHONPATH": f"{folder}{os.pathsep}{ROOT}", "PYTHONSAFEPATH": "1", "POLITICS_INTERFACES": "127.0.0.1"}
         program = f"from pathlib import Path; from tests.released import public; public.write(Path({folder!r}))"
         command = [sys.executable, "-c", program]

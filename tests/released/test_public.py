@@ -1,4 +1,4 @@
-"""The last release's public API is intact."""
+"""What the last release's manual shows is intact: names, commands, exit codes, JSON keys, metrics and events."""
 
 import json
 import logging
@@ -6,14 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.released import RELEASED
+from tests.released import PREVIOUS
 from tests.released.losses import losses
 from tests.released.public import PARTS, SNAPSHOT, today
 
 ADVICE = """
-This breaks programs that use it, or old processes that read the record. Keep it working, with a DeprecationWarning that
-names its replacement. If it must go, remove it from tests/released/public.json in the same commit, and explain why.
-See CONTRIBUTING.md."""
+This breaks programs that follow the manual, or old processes that read the record. If users gain from the break,
+remove it from tests/released/public.json in the same commit, and put the upgrade step in the changelog."""
 
 
 @pytest.mark.parametrize("part", PARTS)
@@ -22,7 +21,7 @@ def test_public_api_is_intact(part: str, tmp_path: Path, caplog: pytest.LogCaptu
     with caplog.at_level(logging.CRITICAL, "politics"):  # deliberate failures would drown the report
         lost = losses(released, today(part, tmp_path, released))
     if lost:
-        pytest.fail("\n".join([f"Incompatible with {RELEASED[-1]}:", *lost, ADVICE]), pytrace=False)
+        pytest.fail("\n".join([f"Incompatible with {PREVIOUS}:", *lost, ADVICE]), pytrace=False)
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,16 @@
 
 import contextlib
 import json
+from datetime import date
+from decimal import Decimal
 from pathlib import Path
+
+import pytest
 
 from election import Candidate, LeasePolicy, look, open_register
 from election.record import Record
 from politics import run_history
+from politics.jobs import Jobs, NoResult, Queue
 from tests.support.waiting import DEADLINE
 
 DATA = Path(__file__).parents[1] / "released" / "data"
@@ -38,9 +43,24 @@ def check_history(url):
     assert found == [("failed", attempt, f"ValueError: no such address {attempt}", "app1") for attempt in (2, 1)]
 
 
-def load_sample(store, release, sample):
-    """Write a sample's cells to the store, and return a client of it."""
+def check_jobs(url):
+    with Queue(url, "invoices") as queue, contextlib.closing(Jobs(url)) as jobs:
+        assert jobs.receipt(1).result(0) == {"sent": True}
+        with pytest.raises(NoResult, match="no such address"):
+            jobs.receipt(2).result(0)
+        assert queue.put("duplicate", key="Ann") == 3
+        with queue.claim(DEADLINE) as job:
+            assert job.data == {"due": date(2030, 1, 2), "total": Decimal("9.99")}
+
+
+def fill(store, cells):
+    """Write cells, whose data is in hex, to the store, and return a client of it."""
     register = store.link()
-    for key, data in json.loads((DATA / release / f"{sample}.json").read_text()).items():
+    for key, data in cells.items():
         assert register.swap(key, bytes.fromhex(data), None)
     return register
+
+
+def load_sample(store, release, sample):
+    """Write a sample's cells to the store, and return a client of it."""
+    return fill(store, json.loads((DATA / release / f"{sample}.json").read_text()))

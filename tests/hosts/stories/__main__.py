@@ -11,7 +11,7 @@ from pathlib import Path
 
 from tests.hosts.stories import TRANSPORTS, play
 from tests.hosts.stories.judge import Verdict
-from tests.released import RELEASED, packages_of
+from tests.released import PREVIOUS, packages_of
 
 
 def seed_range(text: str) -> range:
@@ -39,8 +39,8 @@ def main() -> int:
     parser.add_argument("--seeds", type=seed_range, default=[None], help="such as 7 or 1-30 (default: the fixed story)")
     parser.add_argument("--transport", choices=TRANSPORTS, help="default: both")
     parser.add_argument("--parallel", type=int, default=8, help="how many stories run at a time")
-    parser.add_argument("--provider", choices=RELEASED, default="", metavar="RELEASE")
-    parser.add_argument("--client", choices=RELEASED, default="", metavar="RELEASE")
+    parser.add_argument("--provider", choices=[PREVIOUS], default="", metavar="RELEASE")
+    parser.add_argument("--client", choices=[PREVIOUS], default="", metavar="RELEASE")
     parser.add_argument("--keep", action="store_true", help="also keep the ledgers of stories that pass")
     arguments = parser.parse_args()
     transports = [arguments.transport] if arguments.transport else TRANSPORTS

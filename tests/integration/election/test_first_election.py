@@ -9,7 +9,7 @@ import pytest
 
 from election import Candidate, LeasePolicy, open_register
 from election.stores.sqlite.presence import WriterPresence
-from tests.released import unpack
+from tests.released import PREVIOUS, unpack
 from tests.support.processes import run
 
 HOUR = LeasePolicy(ttl=3600)
@@ -46,7 +46,7 @@ def test_first_attempt_wins_although_others_have_opened_the_file(url):
     assert not reader.remembers(60)
 
 
-@pytest.mark.parametrize("release", [None, "0.3.0.dev0"])
+@pytest.mark.parametrize("release", [None, PREVIOUS])
 def test_file_deleted_under_a_live_leader_is_waited_out(url, tmp_path, release, caplog):
     with start_leader(url, unpack(release, tmp_path / release) if release else tmp_path):
         shutil.rmtree(tmp_path / "state")
@@ -84,7 +84,7 @@ def in_container(volume, mount_point):
     return [*unshare, "sh", "-c", 'mount --bind "$1" "$2" && shift 2 && exec "$@"', "sh", volume, mount_point]
 
 
-@pytest.mark.parametrize("release", [None, "0.3.0.dev0"])
+@pytest.mark.parametrize("release", [None, PREVIOUS])
 def test_volume_recreated_under_a_leader_in_a_container_is_waited_out(tmp_path, release):
     volume, mounted = tmp_path / "the volume", tmp_path / "in container"
     volume.mkdir()
