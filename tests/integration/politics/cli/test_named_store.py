@@ -12,7 +12,7 @@ from election.stores.local import local_file_url
 from politics import Group, Lock, Scheduler, ShardWorker, Shared, StaticQueueWorker, TokenWorker, run_history
 from politics.integrations.apscheduler import run_on_leader
 from politics.integrations.asgi import leading
-from politics.leading import lead, run_while_leading, work_while_leading
+from politics.leading import WhileLeading, lead, work_while_leading
 from politics.ops.dashboard.actions import Actions
 from tests.support.commands import politics
 from tests.support.processes import running
@@ -94,7 +94,7 @@ STARTS = {
     "lead": (lambda: lead("watch"), lambda block: asyncio.run(enter(block))),
     "leading": (lambda: leading("watch", watch), lambda lifespan: asyncio.run(enter(lifespan(None)))),
     "work_while_leading": (lambda: work_while_leading("watch", watch), asyncio.run),
-    "run_while_leading": (lambda: run_while_leading("watch", print, print), lambda service: service.start()),
+    "WhileLeading": (lambda: WhileLeading("watch", print, print), WhileLeading.start),
 }
 
 

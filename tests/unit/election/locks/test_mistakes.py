@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import functools
-import inspect
 
 import pytest
 
@@ -42,14 +41,10 @@ async def pages():
         contextlib.asynccontextmanager(pages),
     ],
 )
-def test_body_that_runs_after_the_release_is_reported_once(lock, function, own_log):
-    locked = lock(function)
-    for result in (locked(), locked()):
-        if inspect.iscoroutine(result):
-            assert asyncio.run(result) == [1]
-    (line,) = own_log.messages
-    assert function.__name__ in line
-    assert "stock" in line
+def test_body_that_would_run_after_the_release_is_refused(lock, function):
+    with pytest.raises(BadPolicy, match=f"{function.__name__} .*stock"):
+        lock(function)()
+    assert not lock.locked()
 
 
 @pytest.mark.parametrize(

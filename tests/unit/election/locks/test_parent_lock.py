@@ -5,7 +5,8 @@ import os
 
 import pytest
 
-from election.locks.parent_lock import VARIABLE, ParentLockDeadlock, check_parent_deadlock
+from election import Candidate, LeasePolicy, Lock
+from election.locks.parent_lock import VARIABLE, ParentLockDeadlock, check_parent_deadlock, held_locks_variable
 from election.record import Record, State
 
 
@@ -21,6 +22,14 @@ def test_lock_held_by_an_enclosing_command_raises(monkeypatch: pytest.MonkeyPatc
     with pytest.raises(ParentLockDeadlock):
         check_parent_deadlock("y", {"y/0": record(3), "y/1": record(4)})
     check_parent_deadlock("y", {"y/0": record(3), "y/1": record(5)})
+
+
+def test_try_acquire_raises_instead_of_skipping_every_run(fake_store, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Candidate(fake_store.link(), "x", LeasePolicy()).campaign() as parent:
+        assert Lock("x").try_acquire() is None
+        monkeypatch.setenv(VARIABLE, held_locks_variable(parent)[VARIABLE])
+        with pytest.raises(ParentLockDeadlock):
+            Lock("x").try_acquire()
 
 
 @pytest.mark.parametrize(

@@ -1,13 +1,14 @@
 """A job's rerun waits for a lock that the interrupted attempt has left, and for no other."""
 
 import asyncio
+import contextvars
 import inspect
 from dataclasses import replace
 
 import pytest
 
 from election import Candidate, LeasePolicy, Lock, ReadWriteLock, Semaphore, exclusive
-from election.locks.rules import is_left_by
+from election.locks.rules import ANY_PID, is_left_by
 from election.record import Record, State
 from election.rules import View
 from politics import TokenWorker
@@ -26,12 +27,12 @@ LOCK = replace(LEASE, holder="lock", ttl_ms=10_000)
         ({}, {"pid": 8}, False),
         ({}, {"at_ms": 103_000}, True),
         ({}, {"at_ms": 103_001}, False),
-        ({}, {"ttl_ms": 10_001}, False),
-        ({"ttl_ms": 60_000}, {"ttl_ms": 60_000}, True),
-        ({"ttl_ms": 60_000}, {"ttl_ms": 60_001}, False),
+        ({}, {"ttl_ms": 600_000}, True),
+        ({"pid": ANY_PID}, {"pid": 8}, True),
+        ({"pid": ANY_PID}, {"host": "web2"}, False),
     ],
 )
-def test_holder_is_matched_by_process_time_and_ttl(lease, lock, expected):
+def test_holder_is_matched_by_process_and_time(lease, lock, expected):
     view = View(replace(LOCK, **lock))
     assert is_left_by(replace(LEASE, **lease), view, view) is expected
 
@@ -129,9 +130,22 @@ def test_rerun_gives_up_when_the_holder_renews(rerun):
 
 
 @ON_SCHEDULE
-def test_rerun_does_not_wait_for_a_long_ttl(rerun, dead_holder):
+def test_rerun_waits_for_a_long_ttl_even_outside_the_jobs_context(rerun, dead_holder):
+    """A thread pool's thread has such an empty context."""
     results = []
-    rerun(lambda: results.append(Lock("x", ttl=15).try_acquire()), lambda: dead_holder(ttl=15))
+
+    def take():
+        with Lock("x", ttl=15).try_acquire() as term:
+            results.append(term.valid)
+
+    rerun(lambda: contextvars.Context().run(take), lambda: dead_holder(ttl=15))
+    assert results == [True]
+
+
+@ON_SCHEDULE
+def test_strict_lock_does_not_wait(rerun, dead_holder):
+    results = []
+    rerun(lambda: results.append(Lock("x", strict_timeout=True).try_acquire()), dead_holder)
     assert results == [None]
 
 

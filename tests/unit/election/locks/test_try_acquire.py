@@ -1,12 +1,8 @@
 """`try_acquire` returns None only if a holder is in the way."""
 
-import json
-import os
-
 import pytest
 
 from election import Candidate, Lock, ReadWriteLock, Semaphore, StoreUnavailable
-from election.locks.parent_lock import VARIABLE
 from politics.testing import Rehearsal
 
 every_kind = pytest.mark.parametrize(
@@ -70,13 +66,6 @@ def test_store_that_is_too_slow_for_the_ttl_raises(test, strict_timeout):
     link.after = lambda method: test.clock.advance(1.5) if method == "swap" else None
     with pytest.raises(StoreUnavailable, match="ttl"):
         Lock("x", store=link, ttl=1, strict_timeout=strict_timeout).try_acquire()
-
-
-def test_lock_of_a_parent_command_gives_none_and_a_warning(test, monkeypatch, own_log):
-    with Lock("held by the parent").acquire() as parent:
-        monkeypatch.setenv(VARIABLE, json.dumps([(os.getpid(), parent.name, parent.fence)]))
-        assert Lock(parent.name).try_acquire() is None
-    assert "politics lock" in own_log.text
 
 
 def test_override_of_acquire_is_used(test):
