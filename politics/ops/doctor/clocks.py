@@ -16,9 +16,9 @@ SKEW_THRESHOLD_SECONDS = 2.0
 """Smaller skew is not reported."""
 RENEWAL_SLACK_SECONDS = 1.0
 """How late a busy leader may renew its lease."""
-USUAL_WAIT_SECONDS = 5.0
-"""The doctor always waits for a renewal that takes at most this long, as with the default lease."""
-LONGEST_WAIT_SECONDS = 25.0
+USUAL_WAIT_SECONDS = 6.0
+"""The doctor always waits for a renewal that takes at most this long, as the default lease seems to during a run."""
+LONGEST_WAIT_SECONDS = 31.0
 """It waits up to this long for a leader whose clock seems to be behind. That covers a lease of one minute."""
 
 
