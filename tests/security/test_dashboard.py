@@ -100,7 +100,7 @@ def test_actions_are_disabled_without_a_configured_token() -> None:
         assert ask(port, "/act", "POST", PAUSE, authorization="Bearer ")[0] == 403
 
 
-@pytest.mark.parametrize("body", ["", "pork", "[]", "{}", "[" * 100_000, '{"what": "eat", "name": "pork"}'])
+@pytest.mark.parametrize("body", ["", "pork", "[]", "{}", "[" * 4000, '{"what": "eat", "name": "pork"}'])
 @pytest.mark.usefixtures("no_garbage_collection")
 def test_malformed_action_is_rejected(port: int, body: str) -> None:
     status, _, body_text = ask(port, "/act", "POST", body, authorization=f"Bearer {TOKEN}")
@@ -132,3 +132,11 @@ def test_dashboard_connections_are_bounded(port: int, request_bytes: bytes) -> N
         until(lambda: descriptors() - before - len(clients) <= MAX_CONNECTIONS, "the oldest connections to close")
         assert ask(port)[0] == 200
     until(lambda: descriptors() <= before, "all connections to close")
+
+
+@pytest.mark.parametrize("framing", ["Content-Length: 999999\r\n\r\n", "Transfer-Encoding: chunked\r\n\r\nfffff\r\n"])
+def test_oversized_action_is_refused_before_it_has_arrived(port: int, framing: str) -> None:
+    head = f"POST /act HTTP/1.1\r\nHost: localhost\r\nPolitics-Token: {TOKEN}\r\n{framing}"
+    with socket.create_connection(("127.0.0.1", port), DEADLINE) as connection:
+        connection.sendall(f'{head}{{"what": "pause", "name": "{"x" * 5000}'.encode())
+        assert connection.recv(100).startswith(b"HTTP/1.1 413")
