@@ -17,6 +17,7 @@ from discovery.tuples.state import Batch, EventListener, RequestState, TupleEven
 from discovery.tuples.stream import BoundedStream
 from discovery.tuples.template import Template, thaw
 from election.durations import Duration, total_seconds
+from election.runtime.sizes import short_repr
 
 __all__ = ["BatchRequest", "EventStream", "Holding", "Request", "RequestState", "TupleEvent", "TupleEventKind"]
 
@@ -148,7 +149,7 @@ class Request(Waiter, Holding):
 
     def __repr__(self) -> str:
         verb = "take" if self.takes else "read"
-        return f"<Request to {verb} {self.template.pattern!r}, {self.state}>"
+        return f"<Request to {verb} {short_repr(self.template.pattern)}, {self.state}>"
 
 
 class BatchRequest(Batch, Holding):
@@ -200,4 +201,4 @@ class EventStream(BoundedStream[TupleEvent], EventListener):
     def __repr__(self) -> str:
         what = self.kind or "every event"
         status = "closed" if self.closed else "open"
-        return f"<EventStream of {what} for {self.template.pattern!r}, {status}>"
+        return f"<EventStream of {what} for {short_repr(self.template.pattern)}, {status}>"

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from discovery.errors import BadTemplate, BadTuple
+from election.runtime.sizes import short_repr
 
 Fields = Sequence[Any] | Mapping[str, Any]
 Stored = tuple[Any, ...] | dict[str, Any]
@@ -27,7 +28,7 @@ def freeze(fields: Fields, error: type[BadTuple | BadTemplate] = BadTuple) -> St
         return dict(fields)
     if isinstance(fields, Sequence) and not isinstance(fields, (str, bytes, bytearray, memoryview)):
         return tuple(fields)
-    raise error(f"Expected a sequence or a mapping with string keys, got {fields!r}")
+    raise error(f"Expected a sequence or a mapping with string keys, got {short_repr(fields)}")
 
 
 def thaw(stored: Stored) -> Stored:
@@ -99,12 +100,12 @@ class Template:
                 if not test(stored[field]):
                     return False
             except Exception as exc:
-                wanted = self.pattern[field]
-                raise BadTemplate(f"Field {field!r} of the template, {wanted!r}, raised {exc!r}") from exc
+                wanted = short_repr(self.pattern[field])
+                raise BadTemplate(f"Field {field!r} of the template, {wanted}, raised {short_repr(exc)}") from exc
         return True
 
     def __repr__(self) -> str:
-        return f"Template({self.pattern!r})"
+        return f"Template({short_repr(self.pattern)})"
 
 
 def _pattern_predicate(wanted: Any) -> Callable[[Any], bool] | None:

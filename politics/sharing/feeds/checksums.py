@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator
 from typing import Any
 
 from discovery.errors import CannotTravel
-from discovery.remote.encoding.sizes import is_larger_than, parts_of
+from election.runtime.sizes import is_larger_than, parts_of
 from politics.sharing.feeds.encoding import MAX_ITEM_BYTES, pack
 
 

@@ -1,5 +1,6 @@
 """The guarantees of `TupleSpace`, mostly on a fake clock."""
 
+import itertools
 import queue
 import re
 import sys
@@ -18,6 +19,7 @@ import pytest
 from discovery import TupleSpace
 from discovery.errors import BadTemplate, BadTime, BadTuple, RequestCanceled, RequestExpired
 from discovery.tuples import Request, SimpleRenewer, TupleEvent
+from discovery.tuples.index import MAX_COMBINED_INDEXES
 from tests.support.clock import ManualClock
 from tests.support.forks import in_fork
 from tests.support.waiting import until
@@ -787,3 +789,62 @@ def test_forked_child_leaves_inherited_renewers_to_sweep(clock: ManualClock) -> 
         space.write(("inherited",), parents)
         replaced = space.write(("replaced",), SimpleRenewer(0.01))
         assert in_fork(child)
+
+
+class Unprintable:
+    def matches(self, value: object) -> bool:
+        if value == "poison":
+            raise ValueError(self)
+        return False
+
+    def __repr__(self) -> str:
+        raise LookupError("its session has ended")
+
+
+def doubled(times: int) -> list[Any]:
+    return [doubled(times - 1)] * 2 if times else []
+
+
+@pytest.mark.parametrize("make", [Unprintable, lambda: 10**5000, lambda: "x" * 10**6, lambda: doubled(40)])
+@pytest.mark.parametrize("timeout", [0, 0.01])
+def test_template_that_cannot_be_printed_times_out_like_any_other(make: Any, timeout: float) -> None:
+    with TupleSpace() as space:
+        for template in (("order", make()), ("job", None)):
+            with pytest.raises(RequestExpired) as expired:
+                space.take(template, timeout=timeout)
+            assert len(str(expired.value)) < 300
+
+
+def test_failing_pattern_that_cannot_be_printed_is_a_bad_template() -> None:
+    with TupleSpace() as space:
+        space.write(("poison",))
+        with pytest.raises(BadTemplate):
+            space.take((Unprintable(),), timeout=0)
+
+
+@pytest.mark.parametrize("make", [tuple, lambda values: dict(zip("cba", values, strict=True))], ids=["tuple", "dict"])
+def test_only_the_tuples_with_all_literals_of_a_template_are_examined(make: Any) -> None:
+    class Counting:
+        calls = 0
+
+        def matches(self, _value: object) -> bool:
+            self.calls += 1
+            return True
+
+    with TupleSpace() as space:
+        for number in range(50):
+            for kind, region in itertools.product(("bill", "ship"), ("us", "eu")):
+                space.write(make((number, kind, region)))
+        counting = Counting()
+        taken = [space.take(make((counting, "ship", "eu")), timeout=0) for _ in range(50)]
+    assert taken == [make((number, "ship", "eu")) for number in range(50)]
+    assert counting.calls == 50
+
+
+def test_templates_with_many_combinations_of_literals_build_a_bounded_number_of_indexes() -> None:
+    with TupleSpace() as space:
+        for bits in itertools.product((0, 1), repeat=6):
+            space.write(bits)
+        for template in itertools.product((None, 1), repeat=6):
+            assert len(space.read_all(template)) == 2 ** template.count(None)
+        assert len(space._state.items._tables[6].indexes) == 6 + MAX_COMBINED_INDEXES

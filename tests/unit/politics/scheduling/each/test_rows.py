@@ -92,3 +92,37 @@ def test_only_the_largest_sources_are_cut(totals, running):
 def test_blank_rows_do_not_count_as_invalid(blank):
     rows = {1: blank, ("acme", 1): blank, 2: "8am", ("acme", 2): 60, 3: 60}
     assert parse(rows).invalid == parse(rows, previous=parse(rows)).invalid == 2
+
+
+class Unprintable(Exception):
+    def __repr__(self):
+        raise self
+
+    __str__ = __repr__
+
+
+def doubled(times):
+    return [doubled(times - 1)] * 2 if times else []
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: {2: Unprintable()},
+        lambda: {2: ["0 8 * * *", Unprintable()]},
+        lambda: {2: 10**5000},
+        lambda: {2: doubled(40)},
+        lambda: {2: (doubled(40), "UTC", "UTC")},
+        lambda: {2: ["0 8 * * *"] * 101},
+        lambda: {2: (["0 8 * * *"] * 101, "UTC")},
+        lambda: {Unprintable(): "0 8 * * *"},
+        lambda: {10**5000: "0 8 * * *"},
+    ],
+)
+def test_row_that_is_unprintable_or_too_large_is_the_only_invalid_one(make):
+    rows = {1: ["0 8 * * *"] * 100, **make()}
+    previous = {}
+    for _ in range(2):
+        entries = parse_rows("shop/report", rows, "UTC", previous)
+        assert (entries.by_name["shop/report/1"].error, entries.invalid) == ("", 1)
+        previous = entries.by_name
