@@ -8,9 +8,11 @@ import tempfile
 import threading
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import quote
 
+import psycopg
 import pytest
 
 from election import Register, StoreUnavailable, open_register
@@ -460,28 +462,52 @@ def doctor_says(level: Level, register: Register) -> str:
     return "\n".join(finding.text for finding in check_store(register, True, 10.0, []) if finding.level is level)
 
 
-def test_second_table_is_reported_unless_its_schema_was_asked_for(
-    postgresql: PostgreSQLServer, opened: Opened, database: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    def warnings_of(url: str) -> list[str]:
-        caplog.clear()
-        opened(url).identity()
-        return [message for message in caplog.messages if "?schema=" in message]
-
-    shop, batch = f"shop_{database}", f"batch_{database}"
-    for role in (shop, batch):
+def roles_with_own_schemas(postgresql: PostgreSQLServer, database: str) -> tuple[str, str]:
+    roles = f"shop_{database}", f"batch_{database}"
+    for role in roles:
         postgresql.sql(f"CREATE ROLE {role} LOGIN; CREATE SCHEMA AUTHORIZATION {role}", database)
-    postgresql.sql("CREATE SCHEMA staging", database)
-    shop_url = postgresql.url_of(database, shop)
-    assert warnings_of(shop_url) == []
+    return roles
+
+
+def test_second_table_is_refused_unless_its_schema_was_asked_for(
+    postgresql: PostgreSQLServer, opened: Opened, database: str
+) -> None:
+    shop, batch = roles_with_own_schemas(postgresql, database)
+    shop_url, batch_url = (postgresql.url_of(database, role) for role in (shop, batch))
+    identity = opened(shop_url).identity()
     assert "politics_cells" not in doctor_says(Level.ADVICE, opened(shop_url))
 
-    (warning,) = warnings_of(postgresql.url_of(database, batch))
-    assert shop in warning
-    assert warnings_of(f"{postgresql.url_of(database)}&schema=staging") == []
-    assert warnings_of(shop_url) == []
-    assert f"in {batch}, staging," in doctor_says(Level.ADVICE, opened(shop_url))
+    error = read_error(opened(batch_url))
+    assert error.permanent
+    assert f"?schema={shop} " in str(error)
+    postgresql.sql(f"GRANT USAGE ON SCHEMA {shop} TO {batch}; GRANT ALL ON {shop}.politics_cells TO {batch}", database)
+    assert opened(f"{batch_url}&schema={shop}").identity() == identity
+
+    separate = opened(f"{batch_url}&schema={batch}").identity()
+    assert separate != identity
+    assert opened(batch_url).identity() == separate, "a table that exists still opens"
+    assert f"in {batch}," in doctor_says(Level.ADVICE, opened(shop_url))
     assert doctor_says(Level.DANGER, opened(shop_url)) == ""
+
+
+@pytest.mark.parametrize("is_same_role", [False, True])
+def test_two_creators_make_one_table(
+    postgresql: PostgreSQLServer, opened: Opened, database: str, is_same_role: bool
+) -> None:
+    """Both have found no table. The test holds their advisory lock until both are about to create one."""
+    shop, batch = roles_with_own_schemas(postgresql, database)
+    roles = (shop, shop) if is_same_role else (shop, batch)
+    registers = [opened(f"{postgresql.url_of(database, role)}&timeout=30") for role in roles]
+    waiters = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'advisory' AND datname = current_database()"
+    address = postgresql.url_of(database).partition("?")[0]
+    with ThreadPoolExecutor() as threads, psycopg.connect(address, autocommit=True) as admin:
+        admin.execute("SELECT pg_advisory_lock(hashtext('politics_cells'))")
+        reads = [threads.submit(register.read, "a") for register in registers]
+        until(lambda: admin.execute(waiters).fetchone() == (2,), "both creators")
+        admin.execute("SELECT pg_advisory_unlock_all()")
+        errors = [str(read.exception()) for read in reads if read.exception()]
+        assert admin.execute("SELECT count(*) FROM pg_class WHERE relname = 'politics_cells'").fetchone() == (1,)
+    assert ["?schema=" in error for error in errors] == ([] if is_same_role else [True])
 
 
 def test_doctor_reports_commits_that_wait_for_a_lost_standby(

@@ -183,8 +183,8 @@ def test_tables_that_a_release_created_under_connect_query_are_shared(
 def test_leaked_path_that_selects_one_of_several_tables_is_reported(
     pooled: str, postgresql: PostgreSQLServer, database: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    create_our_tables(f"{postgresql.url_of(database)}&schema=billing")
     create_our_tables(pooled)
+    create_our_tables(f"{postgresql.url_of(database)}&schema=billing")
     leak(pooled, "billing, public")
     with client(pooled) as register:
         assert register.read("a") is not None

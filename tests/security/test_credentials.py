@@ -163,6 +163,10 @@ def test_token_is_sent_over_a_unix_socket(module: str) -> None:
         assert log_in(server, url)[0] == TOKEN
 
 
-def test_password_in_the_url_is_sent_to_a_server_that_asks(listener: socket.socket) -> None:
-    """PAM and LDAP accounts rely on this."""
-    assert log_in(listener, url_of(listener, "shop:fixed"))[0] == b"fixed"
+@pytest.mark.parametrize("use", [use_store, use_queue])
+def test_password_in_the_url_is_not_sent_in_clear_text_without_tls(
+    listener: socket.socket, use: Callable[[str], None]
+) -> None:
+    received, error = log_in(listener, url_of(listener, "shop:fixed"), use=use)
+    assert received == b""
+    assert "ca=" in str(error)

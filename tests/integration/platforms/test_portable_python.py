@@ -50,11 +50,11 @@ def on_portable_python(program: str, folder: Path) -> list[str]:
 
 def test_new_sqlite_file_elects_at_once_unless_it_replaces_one_in_use(tmp_path: Path) -> None:
     program = """
-import shutil
+import os, shutil
 from election import Candidate, LeasePolicy, open_register
 terms = []
 for _ in range(2):
-    register = open_register("sqlite:///state/leases.db")
+    register = open_register(f"sqlite:///{os.getcwd()}/state/leases.db")
     terms.append(Candidate(register, "billing", LeasePolicy(ttl=3600), renew_with=lambda *_: None).attempt())
     print(terms[-1] is not None)
     register.close()

@@ -215,7 +215,11 @@ listener.close()
 
 
 @pytest.mark.parametrize("style", [str, PureWindowsPath.as_posix])
-def test_windows_path_works_in_a_url_and_a_bare_path_suggests_the_url(style: Callable[[PureWindowsPath], str]) -> None:
+def test_windows_path_works_in_a_url_and_a_bare_path_suggests_the_url(
+    style: Callable[[PureWindowsPath], str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("C:/Users/Ada Smith").mkdir(parents=True)  # on this system, the path is relative
     path = style(PureWindowsPath(r"C:\Users\Ada Smith\leases.db"))
     assert Path(open_register(f"sqlite:///{path}").path).relative_to(Path.cwd()) == Path(path)
     with pytest.raises(BadStoreURL, match=re.escape(f"sqlite:///{path}")):
