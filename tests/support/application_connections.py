@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import re
 import sqlite3
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -13,12 +14,23 @@ from unittest import mock
 import asyncpg
 import psycopg
 import pymysql
-from sqlalchemy import URL, create_engine, text
+import pytest
+from sqlalchemy import URL, Update, create_engine, inspect, text, update
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 from sqlalchemy.pool import NullPool
 
-from election import FenceGuard
+from election import BadPolicy, FenceGuard
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
 
 BLOCKING_DRIVERS = {"postgresql": "psycopg", "mysql": "pymysql", "sqlite": "pysqlite"}
 ASYNC_DRIVERS = {"postgresql": "asyncpg", "mysql": "aiomysql", "sqlite": "aiosqlite"}
@@ -143,11 +155,35 @@ def _through_sqlalchemy(connection: Any, statement: str) -> Any:
 
 
 @contextlib.contextmanager
-def driver(database: Database, mode: str) -> Iterator[Client]:
+def driver(database: Database, mode: str, *, pipeline: bool = False, **attributes: Any) -> Iterator[Client]:
     with contextlib.closing(database.connect(autocommit=mode == "autocommit")) as connection:
-        yield Client(connection, functools.partial(_with_cursor, connection))
+        for name, value in attributes.items():
+            setattr(connection, name, value)
+        with connection.pipeline() if pipeline else contextlib.nullcontext():
+            yield Client(connection, functools.partial(_with_cursor, connection))
         if mode == "transaction":
             connection.commit()
+
+
+@contextlib.contextmanager
+def routing_session(database: Database, mode: str) -> Iterator[Client]:
+    """It sends reads to another engine, and the guard gets the connection that its own error recommends."""
+    writer = database.engine(autocommit=mode == "autocommit")
+    reader = database.engine()
+
+    class RoutingSession(Session):
+        def get_bind(self, mapper: Any = None, clause: Any = None, **_: Any) -> Any:
+            assert mapper is None or mapper.class_ is Order
+            return writer if self._flushing or isinstance(clause, Update) else reader
+
+    with RoutingSession() as opened:
+        with pytest.raises(BadPolicy) as refusal:
+            FenceGuard("any").check(opened, 1)
+        (advice,) = re.findall(r"session\.connection\(.*\}\)", str(refusal.value))
+        connection = eval(advice, {"session": opened, "Model": Order, "inspect": inspect, "update": update})
+        yield Client(connection, lambda statement: opened.execute(text(statement), bind_arguments={"bind": writer}))
+        if mode != "autocommit":  # taking the connection has begun a transaction, even in the mode "idle"
+            opened.commit()
 
 
 @contextlib.contextmanager
@@ -245,10 +281,10 @@ async def asyncpg_pooled(database: Database, mode: str) -> AsyncIterator[Any]:
 
 
 @_blocking
-async def async_psycopg(database: Database, mode: str, pipeline: bool = False) -> AsyncIterator[Any]:
+async def async_psycopg(database: Database, mode: str, pipeline: bool = False, **factories: Any) -> AsyncIterator[Any]:
     """Its rows are single values, as an application may choose."""
     options = {"autocommit": mode == "autocommit", "row_factory": psycopg.rows.scalar_row}
-    connection = await psycopg.AsyncConnection.connect(database.url(), **options)
+    connection = await psycopg.AsyncConnection.connect(database.url(), **options, **factories)
     try:
         async with connection.pipeline() if pipeline else contextlib.nullcontext():
             yield connection, connection.execute
@@ -270,6 +306,12 @@ ON_EVERY_DATABASE = {
     "Connection in run_sync": functools.partial(async_connection, client=RunSyncClient),
 }
 ONLY_ON_POSTGRESQL = {
+    "driver in a pipeline": functools.partial(driver, pipeline=True),
+    "driver with factories": functools.partial(
+        driver, cursor_factory=psycopg.RawCursor, row_factory=psycopg.rows.scalar_row
+    ),
+    "routing Session": routing_session,
+    "async psycopg with raw cursors": functools.partial(async_psycopg, cursor_factory=psycopg.AsyncRawCursor),
     "AsyncSession on psycopg": functools.partial(async_session, driver="psycopg"),
     "asyncpg": asyncpg_connection,
     "asyncpg from a pool": asyncpg_pooled,
