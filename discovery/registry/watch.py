@@ -5,10 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
+from discovery.loggers import guarded_logger
 from discovery.registry.offer import Offer, Provider, Service
+from discovery.remote.auth import KEY_REMEDY
 from discovery.tuples.stream import BoundedStream, E
 from discovery.tuples.template import Fields, Template
 
+log = guarded_logger("discovery")
+
+STRANGER_WARNING = f"ignoring a provider of %s, because this process lacks its shared key. {KEY_REMEDY}"
 MAX_QUEUED_CHANGES = 10_000
 """A watch drops its oldest changes beyond this number."""
 ChangeKind = Literal["added", "changed", "removed"]
@@ -67,12 +72,17 @@ class Watch(OfferWatch[ServiceChange]):
     Iterate over it or call `get`. The watch closes if its template raises.
     """
 
+    _has_warned_of_stranger = False
+
     def tell(self, change: ServiceChange) -> None:
         """Queue a change if its service matches the template."""
         if self._template.matches(change.service):
             self.put(change)
 
     def _report(self, old: Offer | None, new: Offer | None) -> None:
+        if new and new.is_stranger and not self._has_warned_of_stranger and self._template.matches(new.service):
+            self._has_warned_of_stranger = True
+            log.warning(STRANGER_WARNING, new.service_url)
         old = _if_healthy(old)
         new = _if_healthy(new)
         offer = new or old

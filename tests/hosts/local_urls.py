@@ -88,6 +88,7 @@ def main(transport: str) -> None:
         store = f"sqlite:///{folder}/leases.db" if transport == "store" else ""
         releases = {"new": ROOT, "old": unpack("0.3.0", Path(folder, "old"))}
         environment = os.environ | {"PYTHONPATH": str(ROOT), "XDG_STATE_HOME": folder}
+        environment["POLITICS_SHARED_KEY_MODE"] = "optional"  # the old release has no key
 
         def start(host: Host, release: str, code: str) -> subprocess.Popen[str]:
             command, pipe = [*host.within, sys.executable, "-c", code, store, release], subprocess.PIPE

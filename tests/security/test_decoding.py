@@ -21,7 +21,7 @@ from discovery.remote.protocol import Kind
 from discovery.remote.proxy import Proxy
 from discovery.safe_regex import ForeignPattern
 from tests.security.budget import cpu
-from tests.security.untrusted import untrusted_connection
+from tests.security.untrusted import OPTIONAL_KEY, untrusted_connection
 from tests.support.waiting import DEADLINE
 
 PRIME = 2**61 - 1  # Python hashes numbers modulo this prime
@@ -210,7 +210,7 @@ ATTACKS: list[Callable[[str], str]] = [
 
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_decoding_never_opens_a_connection(attack: Callable[[str], str]) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as trap, Server("127.0.0.1") as server:
+    with socket.create_server(("127.0.0.1", 0)) as trap, Server("127.0.0.1", shared_key=OPTIONAL_KEY) as server:
         trap.setblocking(False)
         server.serve(Caller(), "x")
         reference = tagged("r", f'"remote://127.0.0.1:{trap.getsockname()[1]}/x"')

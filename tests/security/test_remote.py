@@ -16,7 +16,7 @@ from discovery.remote.protocol import HEADER, MAGIC, MAX_MESSAGE, VERSION, Conve
 from discovery.rings import RemoteSpace, RingServer
 from election.clock import uptime
 from tests.security.budget import cpu
-from tests.security.untrusted import untrusted_connection
+from tests.security.untrusted import OPTIONAL_KEY, untrusted_connection
 from tests.support.processes import python
 from tests.support.tls import certificates as certificates
 from tests.support.tls import tls
@@ -56,7 +56,7 @@ def test_idle_connection_pool_is_bounded() -> None:
 
 def test_idle_connection_expires() -> None:
     now = [0.0]
-    with Server("127.0.0.1") as server:
+    with Server("127.0.0.1", shared_key=OPTIONAL_KEY) as server:
         pool = ConnectionPool(
             context=None,
             connect_timeout=DEADLINE,
@@ -119,7 +119,7 @@ def backdate(server: Server) -> None:
 
 @pytest.mark.parametrize("name", INCOMPLETE_CALLS)
 def test_idle_client_is_disconnected(name: str) -> None:
-    with with_fast_sweep(Server("127.0.0.1")) as server, Client() as client:
+    with with_fast_sweep(Server("127.0.0.1", shared_key=OPTIONAL_KEY)) as server, Client() as client:
         client.proxy(server.serve(Hello())).echo(1)
         with contextlib.closing(untrusted_connection(server)) as silent:
             silent.sock.sendall(INCOMPLETE_CALLS[name])
@@ -153,7 +153,10 @@ def test_waiting_holding_and_streaming_clients_are_not_idle() -> None:
 
 
 def test_trickling_client_is_disconnected() -> None:
-    with with_fast_sweep(Server("127.0.0.1")) as server, contextlib.closing(untrusted_connection(server)) as slow:
+    with (
+        with_fast_sweep(Server("127.0.0.1", shared_key=OPTIONAL_KEY)) as server,
+        contextlib.closing(untrusted_connection(server)) as slow,
+    ):
         slow.sock.sendall(HEADER_OF_A_CALL)
         backdate(server)
 
@@ -166,7 +169,7 @@ def test_trickling_client_is_disconnected() -> None:
 
 
 def test_client_that_does_not_read_its_response_is_disconnected() -> None:
-    with with_fast_sweep(Server("127.0.0.1")) as server:
+    with with_fast_sweep(Server("127.0.0.1", shared_key=OPTIONAL_KEY)) as server:
         server.serve(Hello(), "hello")
         with contextlib.closing(untrusted_connection(server)) as greedy:
             greedy.send(Kind.CALL, b'["hello","large_result",[],{"d":[]}]')

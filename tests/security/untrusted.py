@@ -3,9 +3,13 @@
 import socket
 
 from discovery.remote import Server
+from discovery.remote.auth import DefaultKey
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Role
 from tests.support.waiting import DEADLINE
+
+OPTIONAL_KEY = DefaultKey(required=False)
+"""For a server that takes calls from an untrusted connection, and from an ordinary `Client`."""
 
 
 def untrusted_connection(server: Server) -> MessageSocket:

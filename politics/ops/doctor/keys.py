@@ -33,11 +33,14 @@ def check_keys(protection: Protection, announcements: Mapping[str, Mapping[str, 
         else:
             different.add(url)
     if different:
-        problem = "a different key or secret than this host's" if keys else "a key or secret, but this host has none"
+        has_own_key = bool(keys) and not protection.is_unconfigured
+        problem = "a key or secret, but this host has none"
+        if has_own_key:
+            problem = "a different key or secret than this host's"
         yield advice(SUBJECT, f"services are signed with {problem}: {abbreviate(sorted(different))}", MISMATCH_REMEDY)
     if unsigned and keys:
         effect = "ignores them" if protection.required_signature else "will ignore them once its key is required"
         text = f"services have no key, so this host {effect}: {abbreviate(sorted(unsigned))}"
-        yield advice(SUBJECT, text, "give their providers this host's POLITICS_SHARED_KEY and POLITICS_SECRET")
+        yield advice(SUBJECT, text, "set the same POLITICS_SHARED_KEY and POLITICS_SECRET here and in their providers")
     if matching:
         yield fine(SUBJECT, f"matches the signature of {abbreviate(sorted(matching))}")

@@ -136,6 +136,7 @@ def main(role, name, folder, store, *arguments):
     enter_namespace(home.name)
     use_boot_id(home / "boot_id")
     os.environ["XDG_STATE_HOME"] = str(home)
+    os.environ["POLITICS_SHARED_KEY"] = "the key of the lab's hosts"
     logging.basicConfig(level=logging.INFO, handlers=[DiaryHandler(Diary(Path(folder, "log")), name)])
     write = functools.partial(Diary(Path(folder, "ledger")).write, name)
     write("started", role=role, packages=str(Path(discovery.__file__).parents[1]))

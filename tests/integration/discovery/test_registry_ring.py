@@ -20,6 +20,7 @@ from discovery.rings import Registration, RemoteSpace, RingFinger
 from discovery.rings.endpoint import RingEndpoint
 from discovery.rings.finder import Stop
 from discovery.rings.server import OBJECT_ID
+from tests.security.untrusted import OPTIONAL_KEY
 from tests.support.processes import free_port
 from tests.support.waiting import DEADLINE, SOON, until
 
@@ -40,7 +41,9 @@ def server() -> Iterator[RingServer]:
 
 
 def registry(server: RingServer, app: str = "", heartbeat: float = HEARTBEAT_SECONDS) -> Registry:
-    return Registry(app, interfaces=LOOPBACK, ring=f"127.0.0.1:{server.port}", heartbeat=heartbeat)
+    """Return a registry that also accepts the unsigned offers that a test writes."""
+    ring = f"127.0.0.1:{server.port}"
+    return Registry(app, interfaces=LOOPBACK, ring=ring, heartbeat=heartbeat, shared_key=OPTIONAL_KEY)
 
 
 def names(of: Registry, app: str) -> list[str]:

@@ -9,6 +9,7 @@ import pytest
 from discovery import Beacon, Registry, RingServer
 from discovery.errors import BadAnnouncement, BadMessage, ServiceNotFound
 from discovery.remote import Server, Stream
+from tests.security.untrusted import OPTIONAL_KEY
 from tests.support.waiting import DEADLINE, until
 
 LOOPBACK = ["127.0.0.1"]
@@ -109,7 +110,7 @@ def test_malformed_loan_response_raises_bad_message(ring: RingServer, batch: lis
         offer = GOOD | {"lender": lender.serve(MalformedLender(batch))}
         ring.space.write(("service", f"service-{0:016x}", offer))
         with (
-            Registry(ring=f"127.0.0.1:{ring.port}", interfaces=LOOPBACK) as customer,
+            Registry(ring=f"127.0.0.1:{ring.port}", interfaces=LOOPBACK, shared_key=OPTIONAL_KEY) as customer,
             pytest.raises(BadMessage, match="loan"),
             customer.borrow("Greeter", timeout=DEADLINE),
         ):

@@ -18,6 +18,7 @@ from discovery.remote.encoding import Codec
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import HEADER, MAGIC, VERSION, Kind, Role
 from discovery.rings import RemoteSpace, RingFinger, RingServer
+from tests.security.untrusted import OPTIONAL_KEY
 from tests.support.tls import certificates as certificates
 from tests.support.tls import tls
 from tests.support.waiting import DEADLINE, until
@@ -163,7 +164,7 @@ def test_object_ids_are_unguessable() -> None:
 def server() -> Iterator[Server]:
     # Clients of earlier tests keep their connections, and so their server threads, for a minute.
     before = set(threading.enumerate())
-    with Server("127.0.0.1", max_message=100_000, max_connections=20) as server:
+    with Server("127.0.0.1", max_message=100_000, max_connections=20, shared_key=OPTIONAL_KEY) as server:
         yield server
     # Wait for this test's connections to close, so their log lines do not leak into the next test.
     until(
@@ -267,7 +268,7 @@ GREETING, STREAM = header(Kind.GREETING), header(Kind.STREAM)
     "reply", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"SSH-2.0-x\r\n", header(Kind.RESULT), GREETING * 2]
 )
 def test_client_rejects_an_invalid_greeting(reply: bytes) -> None:
-    with fake_server(reply) as address, Client() as client:
+    with fake_server(reply) as address, Client(shared_key="") as client:
         assert "Cannot connect" in refused(client, str(address))
 
 
@@ -275,11 +276,11 @@ def test_client_rejects_an_invalid_greeting(reply: bytes) -> None:
     "reply", [b"HTTP/1.1", GREETING, header(Kind.BATCH), header(Kind.RESULT, 2**31), header(Kind.RESULT) * 2]
 )
 def test_malformed_response_raises_bad_message(reply: bytes) -> None:
-    with fake_server(GREETING, reply) as address, Client() as client, pytest.raises(BadMessage):
+    with fake_server(GREETING, reply) as address, Client(shared_key="") as client, pytest.raises(BadMessage):
         client.call(address, "echo")
     with (
         fake_server(GREETING, STREAM, reply.replace(header(Kind.BATCH), header(Kind.STREAM))) as address,
-        Client() as client,
+        Client(shared_key="") as client,
     ):
         stream = client.stream(address, "echo")
         with pytest.raises(BadMessage):
@@ -290,15 +291,18 @@ def test_malformed_response_raises_bad_message(reply: bytes) -> None:
 @pytest.mark.parametrize("body", [b"5", b"null", b'"x"'])
 def test_error_response_without_an_exception_raises_bad_message(body: bytes) -> None:
     reply = header(Kind.ERROR, len(body)) + body
-    with fake_server(GREETING, reply) as address, Client() as client, pytest.raises(BadMessage):
+    with fake_server(GREETING, reply) as address, Client(shared_key="") as client, pytest.raises(BadMessage):
         client.call(address, "echo")
-    with fake_server(GREETING, STREAM, reply) as address, Client() as client, pytest.raises(BadMessage):
+    with fake_server(GREETING, STREAM, reply) as address, Client(shared_key="") as client, pytest.raises(BadMessage):
         client.stream(address, "echo").next_batch(DEADLINE)
 
 
 @pytest.mark.parametrize("body", [b"5", b'"xy"', b"[5]", b"[[]]", b"[[1,2,3,4,5]]", b"nonsense"])
 def test_malformed_events_raise_bad_message(body: bytes) -> None:
-    with fake_server(GREETING, STREAM, header(Kind.BATCH, len(body)) + body) as address, Client() as client:
+    with (
+        fake_server(GREETING, STREAM, header(Kind.BATCH, len(body)) + body) as address,
+        Client(shared_key="") as client,
+    ):
         events = RemoteSpace(client, address).notify(None, (None,))
         with pytest.raises(BadMessage):
             events.get(DEADLINE)
@@ -306,7 +310,11 @@ def test_malformed_events_raise_bad_message(body: bytes) -> None:
 
 def test_held_result_instead_of_a_stream_is_released() -> None:
     held = header(Kind.HOLD, 1) + b"5"
-    with fake_server(GREETING, held) as address, Client() as client, pytest.raises(BadMessage, match="no stream"):
+    with (
+        fake_server(GREETING, held) as address,
+        Client(shared_key="") as client,
+        pytest.raises(BadMessage, match="no stream"),
+    ):
         client.stream(address, "echo")
 
 

@@ -541,7 +541,7 @@ def test_take_reports_its_outcome_wherever_the_connection_is_cut(
     """The outcome is "taken", "not taken" or "uncertain", and must agree with the state of the space."""
     relay = Relay(server.port)
     outcomes = []
-    for count in range(1, 400, 7):
+    for count in range(1, 700, 11):
         jobs = [("job", count + number) for number in range(3 if many else 1)]
         server.space.write_all(jobs)
         expected: Any = jobs if many else jobs[0]
