@@ -166,7 +166,7 @@ def test_invalid_option_registers_nothing(case):
 
 def test_check_needs_room_to_announce_a_failure(make):
     registry = make()
-    large = {"url": f"{A}/{'x' * 170}", "description": "x" * 240, "metadata": dict.fromkeys("ab", "x" * 190)}
+    large = {"url": f"{A}/{'x' * 190}", "description": "x" * 240, "metadata": dict.fromkeys("ab", "x" * 190)}
     registry.register("Api", **large)
     with pytest.raises(BadAnnouncement, match="limit"):
         registry.register("Web", **large, check=lambda: True)

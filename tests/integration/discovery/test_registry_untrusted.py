@@ -89,7 +89,7 @@ class MalformedLender:
     def __init__(self, batch: list[Any]) -> None:
         self.batch = batch
 
-    def borrow(self, *_: object) -> Stream:
+    def request(self, *_: object) -> Stream:
         return FixedStream(self.batch)
 
 
