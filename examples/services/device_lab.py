@@ -5,7 +5,6 @@ python device_lab.py job pixel      borrows a phone of that model; without argum
 """
 
 import contextlib
-import os
 import subprocess
 import sys
 import time
@@ -18,7 +17,7 @@ JOBS = ["pixel"] * 4 + ["galaxy"] * 2
 
 def local_registry(app: str = "") -> Registry:
     """Return a registry limited to this host. A plain `Registry(app)` covers the whole network."""
-    return Registry(app, interfaces=["127.0.0.1"], secret=os.environ.get("POLITICS_SECRET", ""))
+    return Registry(app, interfaces=["127.0.0.1"])
 
 
 def host(rack: str) -> None:

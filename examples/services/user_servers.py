@@ -5,7 +5,6 @@ python user_servers.py client        in a third; without an argument the program
 """
 
 import contextlib
-import os
 import subprocess
 import sys
 
@@ -15,7 +14,7 @@ from politics import Registry
 
 def local_registry(app: str = "") -> Registry:
     """Return a registry limited to this host. A plain `Registry(app)` covers the whole network."""
-    return Registry(app, interfaces=["127.0.0.1"], secret=os.environ.get("POLITICS_SECRET", ""))
+    return Registry(app, interfaces=["127.0.0.1"])
 
 
 class User:
