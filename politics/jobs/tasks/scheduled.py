@@ -13,8 +13,7 @@ tick. The lock makes one start step 2 after the other's transaction has ended. I
 still exists, because only a later tick deletes it, and step 1 fails after a later tick. If it rolled back, there is
 neither a row nor a job.
 
-The table never holds more than one tick's calls per schedule. For bucket workers, a schedule is a bucket's number,
-whichever group it belongs to. So one group's calls for 04:00 make another group's calls for 03:00 fail in step 1.
+The table never holds more than one tick's calls per schedule. For bucket workers, each bucket is a schedule.
 """
 
 from __future__ import annotations

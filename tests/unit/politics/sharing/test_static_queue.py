@@ -151,3 +151,45 @@ def test_overrun_warning_names_the_bucket_holders(
     fake_clock.advance(150)
     assert " due" in caplog.text
     assert " has bucket 2" in caplog.text
+
+
+def test_each_bucket_of_each_group_has_its_own_term_name(two_workers: TwoWorkers, fake_clock: WorkerClock) -> None:
+    names = []
+
+    class Bills(StaticQueueWorker):
+        group, buckets, iteration_length = "shop/bills", 2, 60
+
+        def perform(self, bucket: int, term: Term) -> None:
+            names.append(term.name)
+
+    two_workers(Bills)
+    fake_clock.advance(50)
+    assert sorted(names) == ["shop/bills/0", "shop/bills/1"]
+
+
+@pytest.mark.parametrize("timing", [{"iteration_length": 3600}, {"schedule": "@hourly"}], ids=["interval", "cron"])
+def test_leader_that_outlives_the_stores_data_repeats_no_finished_bucket(
+    timing: dict[str, Any], fake_store: Any, fake_clock: WorkerClock
+) -> None:
+    done = []
+
+    class Bills(StaticQueueWorker):
+        group, buckets, announce = "bills", 8, False
+
+        def perform(self, bucket: int, term: Term) -> None:
+            term.lost.wait(20)
+            term.check()
+            done.append(bucket)
+
+    with Bills(**timing):
+        while len(done) < 4:
+            fake_clock.advance(1)
+        fake_clock.advance(1)
+        fake_store.cut()
+        fake_clock.advance(30)
+        fake_store.restart()
+        fake_store.heal()
+        fake_clock.advance(300)
+        assert sorted(done) == [*range(8)]
+        fake_clock.advance(3600)
+        assert sorted(done[8:]) == [*range(8)]
