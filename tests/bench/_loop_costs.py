@@ -48,7 +48,7 @@ async def politics(job: Job, count: int, url: str) -> AsyncIterator[None]:
     jobs = Scheduler(GROUP, store=url, announce=False)
     for number in range(count):
         jobs.every(1, name=f"job-{number}")(job)
-    async with jobs.in_current_loop():
+    async with jobs:
         yield
 
 

@@ -1,4 +1,4 @@
-"""What async jobs under `in_current_loop()` cost the application's event loop, beside APScheduler's `AsyncIOScheduler`.
+"""What async jobs under `async with jobs:` cost the application's event loop, beside APScheduler's `AsyncIOScheduler`.
 
 Only the CPU time of the loop's own thread counts. `bursts` measures the whole process.
 

@@ -74,7 +74,7 @@ def test_mistake_in_an_example_would_be_noticed(tmp_path: Path) -> None:
 
 
 def enter_lifespan(path: Path, store: str, cwd: Path) -> str:
-    """Start and stop an application, and return its log. Under the fake clock, no start warns of a second loop."""
+    """Start and stop an application, and return its log."""
     command = [sys.executable, "-c", ENTER_LIFESPAN, str(path)]
     environment = os.environ | {"POLITICS_STORE": store}
     done = warm.run(command, cwd=cwd, env=environment, capture_output=True, text=True, timeout=DEADLINE)
@@ -83,11 +83,5 @@ def enter_lifespan(path: Path, store: str, cwd: Path) -> str:
 
 
 @pytest.mark.parametrize("path", ASGI_EXAMPLES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_application_is_not_warned_of_a_second_loop(path: Path, old_store: str, tmp_path: Path) -> None:
-    assert "in_own_loop" not in enter_lifespan(path, old_store, tmp_path)
-
-
-def test_second_loop_in_an_example_would_be_noticed(old_store: str, tmp_path: Path) -> None:
-    example = tmp_path / "mistake.py"
-    example.write_text((ROOT / "examples/web/fastapi_shop.py").read_text().replace(".in_current_loop()", ""))
-    assert "in_own_loop" in enter_lifespan(example, old_store, tmp_path)
+def test_application_starts_without_a_warning(path: Path, old_store: str, tmp_path: Path) -> None:
+    assert "WARNING" not in enter_lifespan(path, old_store, tmp_path)

@@ -183,7 +183,7 @@ def test_leftover_tasks_are_cancelled(old_store: str) -> None:
         asyncio.create_task(forgetful()).add_done_callback(lambda task: None)
         await asyncio.sleep(0)
 
-    worker = TokenWorker(**OPTIONS, store=old_store)
+    worker = TokenWorker(**OPTIONS, store=old_store, grace=0.1)
     worker.start(work)
     until(ended.is_set)
     worker.stop()

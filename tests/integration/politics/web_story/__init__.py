@@ -1,4 +1,4 @@
-"""A FastAPI application under `in_current_loop()` lives through a story of faults, and a judge reads its database.
+"""A FastAPI application under `async with jobs:` lives through a story of faults, and a judge reads its database.
 
 Two uvicorn workers take steady requests. In each, the handlers and a job share one async engine on PostgreSQL.
 

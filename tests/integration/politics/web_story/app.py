@@ -98,7 +98,7 @@ def block_the_loop() -> None:
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncGenerator[None]:
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, block_the_loop)
-    async with jobs if MISTAKE == "second loop" else jobs.in_current_loop():
+    async with jobs.in_own_loop() if MISTAKE == "second loop" else jobs:
         yield
     await engine.dispose()
 

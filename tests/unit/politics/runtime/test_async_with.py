@@ -48,12 +48,26 @@ def test_exit_waits_for_the_job_while_the_loop_runs(job_and_worker):
     asyncio.run(main())
 
 
-def test_worker_stops_although_the_exit_is_cancelled(job_and_worker):
+def test_cancelled_exit_still_waits_for_the_job(job_and_worker):
     job, worker = job_and_worker
 
     async def main():
         with pytest.raises(TimeoutError):  # noqa: PT012
             async with asyncio.timeout(None) as timeout, worker:
+                await asyncio.to_thread(job.started.wait, DEADLINE)
+                timeout.reschedule(0)
+                asyncio.get_running_loop().call_later(0.05, job.may_finish.set)
+        assert (job.interrupted, worker.running) == ([False], False)
+
+    asyncio.run(main())
+
+
+def test_worker_with_its_own_loop_stops_although_the_exit_is_cancelled(job_and_worker):
+    job, worker = job_and_worker
+
+    async def main():
+        with pytest.raises(TimeoutError):  # noqa: PT012
+            async with asyncio.timeout(None) as timeout, worker.in_own_loop():
                 await asyncio.to_thread(job.started.wait, DEADLINE)
                 timeout.reschedule(0)
         job.may_finish.set()
