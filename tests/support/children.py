@@ -82,7 +82,9 @@ def running_job(api: str, job: Callable[[], Any], folder: Path, *, grace: float,
             jobs.task(name="job", timeout=time_limit)(_as_function(job)).later()
             worker = JobWorker(jobs, concurrency=1, grace=grace)
         elif api == "WhileLeading":
-            worker = WhileLeading("shop/job", job, lambda: None, grace=grace, time_limit=time_limit, **options)
+            worker = WhileLeading(
+                "shop/job", job, lambda: None, announce=False, grace=grace, time_limit=time_limit, **options
+            )
         elif api == "Scheduler":
             worker = Scheduler("shop", grace=grace, announce=False, **options)
             worker.every(3600, at_start=True, name="job", time_limit=time_limit)(_as_function(job))

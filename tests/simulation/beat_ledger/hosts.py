@@ -125,7 +125,11 @@ class Hosts:
         app = Celery("shop", broker="memory://", set_as_current=False)
         transport = type("Transport", (Transport,), {"hosts": self})
         app.conf.update(
-            broker_transport=transport, result_expires=None, politics_store="memory://", politics_catch_up=CATCH_UP
+            broker_transport=transport,
+            result_expires=None,
+            politics_store="memory://",
+            politics_catch_up=CATCH_UP,
+            politics_announce=False,
         )
         for entry in entries:
             schedule = entry.seconds

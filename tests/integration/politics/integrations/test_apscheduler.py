@@ -206,7 +206,7 @@ class Recorder:
     def __init__(self, store: str, options: dict[str, Any]) -> None:
         self.ran, self.missed = list[datetime](), list[datetime]()
         self.scheduler: Any = BackgroundScheduler(timezone=UTC)
-        self.jobs: LeaderJobs = run_on_leader(self.scheduler, "jobs", store=store, lease_ttl=LONG)
+        self.jobs: LeaderJobs = run_on_leader(self.scheduler, "jobs", announce=False, store=store, lease_ttl=LONG)
         start = datetime.now(UTC).replace(microsecond=0)
         self.scheduler.add_job(lambda: None, "interval", seconds=0.1, start_date=start, id="job", **options)
         self.scheduler.add_listener(lambda event: self.ran.append(event.scheduled_run_time), EVENT_JOB_EXECUTED)
@@ -233,7 +233,7 @@ def test_new_leader_neither_repeats_nor_skips_runs(old_store: str) -> None:
 def test_job_starts_only_when_every_clock_shows_its_time(old_store: str) -> None:
     """`time.gmtime()` lags by a few milliseconds, so at midnight it could show yesterday."""
     scheduler: Any = BackgroundScheduler(timezone=UTC)
-    run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LONG)
+    run_on_leader(scheduler, "jobs", announce=False, store=old_store, lease_ttl=LONG)
     begun, due = list[int](), list[float]()
     scheduler.add_job(lambda: begun.append(calendar.timegm(time.gmtime())), "cron", second="*", misfire_grace_time=None)
     scheduler.add_listener(lambda event: due.append(event.scheduled_run_time.timestamp()), EVENT_JOB_EXECUTED)
@@ -261,7 +261,7 @@ def test_runs_in_a_long_outage_follow_the_misfire_rules(old_store: str, monkeypa
 def test_run_at_start_up_waits_for_the_first_election(old_store: str) -> None:
     scheduler: Any = BackgroundScheduler(timezone=UTC)
     ran, missed = list[str](), list[str]()
-    run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LEASE)
+    run_on_leader(scheduler, "jobs", announce=False, store=old_store, lease_ttl=LEASE)
     scheduler.add_listener(lambda event: ran.append(event.job_id), EVENT_JOB_EXECUTED)
     scheduler.add_listener(lambda event: missed.append(event.job_id), EVENT_JOB_MISSED)
     crash = f"""
@@ -284,7 +284,7 @@ os._exit(0)"""
 
 def test_standby_warns_of_jobs_that_only_it_has(old_store: str, caplog: pytest.LogCaptureFixture) -> None:
     scheduler: Any = BackgroundScheduler(timezone=UTC)
-    jobs = run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LEASE)
+    jobs = run_on_leader(scheduler, "jobs", announce=False, store=old_store, lease_ttl=LEASE)
     scheduler.add_job(print, "interval", hours=1, name="everywhere")
     scheduler.start()
     until(lambda: jobs.lead)
@@ -314,7 +314,7 @@ def test_replacing_a_job_keeps_its_overdue_run(old_store: str, shared_jobs: str)
     began, release, ran = threading.Event(), threading.Event(), list[datetime]()
     planner, one, other = scheduler(), scheduler(), scheduler()
     planner.start(paused=True)
-    run_on_leader(one, "jobs", store=old_store, lease_ttl=LONG)
+    run_on_leader(one, "jobs", announce=False, store=old_store, lease_ttl=LONG)
     one.add_job(lambda: began.set() or release.wait())
     one.start()
     until(lambda: began.is_set() and not one.get_jobs())  # APScheduler removes the job after it has submitted it
@@ -326,7 +326,7 @@ def test_replacing_a_job_keeps_its_overdue_run(old_store: str, shared_jobs: str)
     one.wakeup()
     release.set()
     ending.join()
-    run_on_leader(other, "jobs", store=old_store, lease_ttl=LONG)
+    run_on_leader(other, "jobs", announce=False, store=old_store, lease_ttl=LONG)
     other.add_listener(lambda event: ran.append(event.scheduled_run_time), EVENT_JOB_EXECUTED)
     other.add_job(**job, replace_existing=True, jobstore="shared")
     other.start()
@@ -338,8 +338,8 @@ def test_replacing_a_job_keeps_its_overdue_run(old_store: str, shared_jobs: str)
 
 def test_leader_runs_a_job_added_by_a_standby(old_store: str, shared_jobs: str) -> None:
     one, other = BackgroundScheduler(timezone=UTC), BackgroundScheduler(timezone=UTC)
-    leader = run_on_leader(one, "jobs", store=old_store, lease_ttl=LONG)
-    run_on_leader(other, "jobs", store=old_store, lease_ttl=LONG)
+    leader = run_on_leader(one, "jobs", announce=False, store=old_store, lease_ttl=LONG)
+    run_on_leader(other, "jobs", announce=False, store=old_store, lease_ttl=LONG)
     for each in (one, other):
         each.add_jobstore("sqlalchemy", url=shared_jobs)
         each.start()
@@ -361,7 +361,7 @@ def test_leader_survives_a_job_store_error(old_store: str, caplog: pytest.LogCap
 
     scheduler = BackgroundScheduler(timezone=UTC)
     scheduler.add_jobstore(Store())
-    run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LONG)
+    run_on_leader(scheduler, "jobs", announce=False, store=old_store, lease_ttl=LONG)
     scheduler.add_job(lambda: ran.append(datetime.now(UTC)), "interval", seconds=0.1)
     scheduler.start()
     until(lambda: len(ran) > 1)
@@ -386,7 +386,7 @@ def test_hung_job_store_causes_a_handover_without_duplicates(
 
     monkeypatch.setattr(stores[0], query, respond_late)
     one, other = BackgroundScheduler(timezone=UTC), BackgroundScheduler(timezone=UTC)
-    leaders = [run_on_leader(each, "jobs", store=old_store, lease_ttl=LONG) for each in (one, other)]
+    leaders = [run_on_leader(each, "jobs", announce=False, store=old_store, lease_ttl=LONG) for each in (one, other)]
     one.add_job(print, id="once", misfire_grace_time=3600)
     for each, store in zip((one, other), stores, strict=True):
         each.add_jobstore(store)
@@ -442,7 +442,7 @@ def test_one_off_job_is_not_repeated_by_the_next_leader(old_store: str) -> None:
 
 def test_running_jobs_finish_before_a_handover(old_store: str) -> None:
     scheduler: Any = BackgroundScheduler(timezone=UTC)
-    jobs = run_on_leader(scheduler, "jobs", store=old_store, lease_ttl=LONG)
+    jobs = run_on_leader(scheduler, "jobs", announce=False, store=old_store, lease_ttl=LONG)
     began, release, held = threading.Event(), threading.Event(), list[bool]()
 
     def work() -> None:
@@ -465,14 +465,14 @@ def test_running_jobs_finish_before_a_handover(old_store: str) -> None:
 
 def test_invalid_settings_are_rejected(old_store: str) -> None:
     with pytest.raises(BadPolicy):
-        run_on_leader(BackgroundScheduler(), "jobs", store=old_store, lease_ttl=math.nan)
+        run_on_leader(BackgroundScheduler(), "jobs", announce=False, store=old_store, lease_ttl=math.nan)
     with pytest.raises(BadStoreURL):
-        run_on_leader(BackgroundScheduler(), "jobs", store="nonsense://")
+        run_on_leader(BackgroundScheduler(), "jobs", announce=False, store="nonsense://")
     scheduler: Any = BackgroundScheduler()
     scheduler.start()
     try:
         with pytest.raises(RuntimeError, match=r"before scheduler\.start"):
-            run_on_leader(scheduler, "jobs", store=old_store)
+            run_on_leader(scheduler, "jobs", announce=False, store=old_store)
     finally:
         scheduler.shutdown()
 

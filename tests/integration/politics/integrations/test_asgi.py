@@ -47,7 +47,7 @@ class Application:
 
 def test_inner_lifespan_wraps_the_work_and_passes_its_state(old_store: str) -> None:
     app = Application()
-    lifespan = leading("billing", app.work, lifespan=app.lifespan, store=old_store, lease_ttl=TTL)
+    lifespan = leading("billing", app.work, announce=False, lifespan=app.lifespan, store=old_store, lease_ttl=TTL)
     assert run(old_store, lambda: app.serve(lifespan, "works")) == {"connections": 3}
     assert app.story == ["opened", "works", "cleaned up", "closed"]
 
@@ -66,7 +66,7 @@ def test_shutdown_ends_a_job_that_catches_its_cancellation(
 
     async def main() -> None:
         async with asyncio.timeout(SOON):
-            await app.serve(leading("billing", work, store=old_store, lease_ttl=TTL), "works")
+            await app.serve(leading("billing", work, announce=False, store=old_store, lease_ttl=TTL), "works")
 
     run(old_store, main)
     assert app.story == ["works", "cleaned up"]
@@ -93,7 +93,7 @@ def test_shutdown_is_remembered_if_the_lease_is_lost_during_the_clean_up(old_sto
 
     async def main() -> None:
         async with asyncio.timeout(SOON):
-            await app.serve(leading("billing", work, store=old_store, lease_ttl=STEADY_TTL), "works")
+            await app.serve(leading("billing", work, announce=False, store=old_store, lease_ttl=STEADY_TTL), "works")
 
     run(old_store, main)
     assert app.story == ["works", "cleaned up", "interrupted"]
@@ -105,8 +105,8 @@ def test_lifespans_can_be_nested_and_reentered(old_store: str) -> None:
     async def other(term: AsyncTerm) -> None:
         seen.append(term.name)
 
-    inner = leading("mailing", other, store=old_store, lease_ttl=TTL)
-    lifespan = leading("billing", app.work, lifespan=inner, store=old_store, lease_ttl=TTL)
+    inner = leading("mailing", other, announce=False, store=old_store, lease_ttl=TTL)
+    lifespan = leading("billing", app.work, announce=False, lifespan=inner, store=old_store, lease_ttl=TTL)
     for _ in range(2):
         app.story.clear()
 
@@ -130,14 +130,16 @@ def test_application_errors_propagate(old_store: str) -> None:
         yield
 
     async def serve_and_fail() -> None:
-        async with leading("billing", app.work, store=old_store, lease_ttl=TTL)(app):
+        async with leading("billing", app.work, announce=False, store=old_store, lease_ttl=TTL)(app):
             while "works" not in app.story:
                 await asyncio.sleep(0.005)
             raise KeyError
 
     async def fail() -> None:
         with pytest.raises(ZeroDivisionError):
-            await app.serve(leading("billing", app.work, lifespan=failing, store=old_store, lease_ttl=TTL), "works")
+            await app.serve(
+                leading("billing", app.work, announce=False, lifespan=failing, store=old_store, lease_ttl=TTL), "works"
+            )
         assert app.story == []
         with pytest.raises(KeyError):
             await serve_and_fail()
@@ -151,7 +153,7 @@ def test_invalid_settings_are_rejected_at_start_up() -> None:
     with pytest.raises(BadPolicy, match="lease_ttl"):
         leading("billing", work, lease_ttl=0)
     with pytest.raises(BadStoreURL, match="nonsense"):
-        leading("billing", work, store="nonsense://")
+        leading("billing", work, announce=False, store="nonsense://")
     with pytest.raises(BadPolicy, match=r"billing .* async"):
         leading("billing", print)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="option stor"):

@@ -77,7 +77,7 @@ def test_hook(own_log):
 
 
 def test_leader_loop(own_log):
-    with WhileLeading("job", run_program, lambda: None, store=MemoryRegister()):
+    with WhileLeading("job", run_program, lambda: None, announce=False, store=MemoryRegister()):
         assert_failure_is_logged_with_stderr(own_log)
 
 

@@ -34,7 +34,7 @@ def lead_once(store, jobs, **settings):
     scheduler = BackgroundScheduler(timezone=UTC, **settings)
     runs = queue.Queue()
     scheduler.add_listener(runs.put, EVENT_JOB_EXECUTED)
-    leader = run_on_leader(scheduler, "jobs", store=store, lease_ttl=600)
+    leader = run_on_leader(scheduler, "jobs", announce=False, store=store, lease_ttl=600)
     for job_id, options in jobs.items():
         scheduler.add_job("os:getpid", id=job_id, **options)
     scheduler.start()
@@ -89,7 +89,7 @@ def test_backdated_job_in_a_shared_job_store_runs(store, tmp_path):
 def test_leader_records_its_next_run_before_it_has_run_anything(store):
     due = seconds_ago(-3600)
     scheduler = BackgroundScheduler(timezone=UTC)
-    run_on_leader(scheduler, "jobs", store=store)
+    run_on_leader(scheduler, "jobs", announce=False, store=store)
     scheduler.add_job("os:getpid", **daily(due))
     scheduler.start()
     with contextlib.ExitStack() as stack:
@@ -118,7 +118,7 @@ def test_wait_for_a_leader_is_excused_up_to_two_leases(store):
     scheduler = BackgroundScheduler(timezone=UTC)
     events = queue.Queue()
     scheduler.add_listener(events.put, EVENT_JOB_EXECUTED | EVENT_JOB_MISSED)
-    run_on_leader(scheduler, "jobs", store=store, lease_ttl=100)
+    run_on_leader(scheduler, "jobs", announce=False, store=store, lease_ttl=100)
     for age in (150, 250):
         scheduler.add_job("os:getpid", "date", run_date=seconds_ago(age), id=str(age), misfire_grace_time=10)
     with Candidate(store, "jobs").campaign():
@@ -131,13 +131,13 @@ def test_wait_for_a_leader_is_excused_up_to_two_leases(store):
 @pytest.mark.parametrize("trigger", [CronTrigger(hour=3, jitter=5), OrTrigger([CronTrigger(hour=3, jitter=5)])])
 def test_jitter_is_refused_only_in_memory(store, tmp_path, trigger):
     refused = BackgroundScheduler(timezone=UTC)
-    run_on_leader(refused, "jobs", store=store)
+    run_on_leader(refused, "jobs", announce=False, store=store)
     refused.add_job("os:getpid", trigger)
     with pytest.raises(BadPolicy, match="jitter"):
         refused.start()
 
     scheduler = BackgroundScheduler(timezone=UTC, jobstores=job_stores(tmp_path, "all", "shared"))
-    run_on_leader(scheduler, "jobs", store=store)
+    run_on_leader(scheduler, "jobs", announce=False, store=store)
     scheduler.start()
     try:
         scheduler.add_job("os:getpid", trigger, jobstore="shared").reschedule(trigger)

@@ -126,7 +126,7 @@ def test_work_while_leading_takes_a_job_without_arguments():
             ran.set()
 
         async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
-            task = tasks.create_task(work_while_leading("job", job, store="memory://no arguments"))
+            task = tasks.create_task(work_while_leading("job", job, announce=False, store="memory://no arguments"))
             await ran.wait()
             return task.cancel()
 

@@ -236,7 +236,7 @@ def test_work_while_leading_keeps_a_default(own_log):
             await seen.put(dry_run)
 
         async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
-            task = tasks.create_task(work_while_leading("job", job, store="memory://kept default"))
+            task = tasks.create_task(work_while_leading("job", job, announce=False, store="memory://kept default"))
             assert await seen.get() is False
             task.cancel()
 
