@@ -270,28 +270,38 @@ from politics import TokenWorker
 from election.clock import SystemClock
 logging.basicConfig(level=logging.ERROR)  # the takeovers are intended
 class Worker(TokenWorker):
-    group, iteration_length = sys.argv[3], 3600
-    def perform(self, term):
+    group, iteration_length, sticky = sys.argv[3], 3600, True
+    def on_elected(self, term):
         print(SystemClock().now(), flush=True)
-        term.lost.wait()
-        term.check()
+    def perform(self, term):
+        if sys.argv[4] == "running":
+            term.lost.wait()
+            term.check()
 Worker(store=sys.argv[1], lease_ttl=float(sys.argv[2])).process()
 """
 
 
-def takeover(store: str, ttl: float, strike: Callable[[subprocess.Popen[str]], object], group: str = "bench") -> float:
-    """Return the seconds from calling `strike` on the leader's process until its successor starts the job.
+def takeover(
+    store: str,
+    ttl: float,
+    strike: Callable[[subprocess.Popen[str]], object],
+    group: str = "bench",
+    *,
+    running: bool = False,
+    delay: float = 0.0,
+) -> float:
+    """Return the seconds from calling `strike` on the leader's process until its successor is elected.
+
+    The leader is idle, unless its job is `running`. `delay` postpones the strike.
 
     Each call needs a new store or group. It kills two leaders, and after five crashes the job would not start again.
     """
-    workers = [
-        subprocess.Popen([sys.executable, "-c", WORKER, store, str(ttl), group], stdout=subprocess.PIPE, text=True)
-        for _ in range(2)
-    ]
+    command = [sys.executable, "-c", WORKER, store, str(ttl), group, "running" if running else "idle"]
+    workers = [subprocess.Popen(command, stdout=subprocess.PIPE, text=True) for _ in range(2)]
     try:
         read = _first_line(workers)
         leader, standby = (workers[0], workers[1]) if read is workers[0] else (workers[1], workers[0])
-        time.sleep(min(ttl, SAMPLE_SECONDS))  # let the standby observe the lease
+        time.sleep(min(ttl, SAMPLE_SECONDS) + delay)  # let the standby observe the lease
         failed_at = SystemClock().now()
         strike(leader)
         assert standby.stdout is not None
@@ -325,6 +335,11 @@ def rows() -> Iterator[Row]:
             yield from lease_rows(where, port)
             yield from holding_rows(where, port)
     yield refused_row()
+    yield from failover_rows()
+
+
+def failover_rows() -> Iterator[Row]:
+    """Measure the time until a standby leads, after a crash and after a handover."""
     with TemporaryDirectory() as directory:
 
         def store() -> str:
@@ -333,14 +348,19 @@ def rows() -> Iterator[Row]:
         ttl = 2.0
         kills = [takeover(store(), ttl, lambda leader: leader.send_signal(signal.SIGKILL)) for _ in range(SAMPLES)]
         worst = max(kills)
-        yield "takeover after SIGKILL, worst of 5 / lease_ttl", f"{worst:.2f} s", f"{worst / ttl:.2f}", "<= 1.3"
+        yield "takeover after idle SIGKILL, worst of 5 / lease_ttl", f"{worst:.2f} s", f"{worst / ttl:.2f}", "<= 1.3"
+        ttl = sized(10.0, 2.0)
+        delays = [ttl / 3 * number / SAMPLES for number in range(SAMPLES)]  # spread between two renewals
+        worst = max(takeover(store(), ttl, subprocess.Popen.kill, running=True, delay=delay) for delay in delays)
+        yield "takeover after mid-run SIGKILL, worst of 5 / lease_ttl", f"{worst:.2f} s", f"{worst / ttl:.2f}", "<= 1.5"
         graceful = statistics.median(
-            takeover(store(), 10.0, lambda leader: leader.send_signal(signal.SIGTERM)) for _ in range(SAMPLES)
+            takeover(store(), 10.0, subprocess.Popen.terminate, running=True) for _ in range(SAMPLES)
         )
         yield "takeover after SIGTERM / lease_ttl", f"{graceful:.2f} s", f"{graceful / 10:.3f}", "< 0.05"
         times = []
         for _ in range(SAMPLES):
             url = store()
-            times.append(takeover(url, 10.0, lambda _leader: ask_to_resign(open_register(url), "bench")))  # noqa: B023
+            resign = lambda _leader: ask_to_resign(open_register(url), "bench")  # noqa: B023, E731
+            times.append(takeover(url, 10.0, resign, running=True))
         asked = statistics.median(times)
         yield "takeover after `resign` / lease_ttl", f"{asked:.2f} s", f"{asked / 10:.3f}", "< 0.05"

@@ -26,9 +26,9 @@ root user who can switch to another account.
 With `--fast-failover`, two of the three workers can prove each other dead. A killed worker's term then ends at its
 death instead of its deadline.
 
-With `--job isolated`, the workers set `isolate_runs`, and run a job and a command that never check the lease. Neither
-may write after a successor's election or first write. `--job thread` is the control: it runs the same job without the
-setting, and fails unless it finds such writes.
+With `--job`, the workers run a job and a command that never check the lease. Neither may write after a successor's
+election or first write. `--job isolated` sets `isolate_runs`. `--job thread` has the default settings, and leaves out
+the faults that freeze or kill a worker, after which only an isolated run is stopped.
 
 **Longest time without a leader** in twelve runs on memcached, without that latency or the crowd. The bound for a single
 fault is one lease, one poll and one second: 2.06 s.
@@ -97,6 +97,11 @@ JOB_OPTIONS = {"iteration_length": TTL / 2, "seconds": 3 * TTL, "grace": TTL / 2
 """With `--job`, runs follow each other without a break, and outlast both a failover and a shutdown."""
 FIRST_JOB_FAULTS = ("leader paused", "leader killed", "leader cut from store", "leader terminated")
 """Each ends a run in a different way, so even the shortest test injects them all."""
+ISOLATED_ONLY_FAULTS = (
+    "leader paused", "standby paused", "leader killed", "standby killed", "leader and record lost",
+    "leader and one memcached lost",
+)  # fmt: skip
+"""Nothing stops the thread of a frozen worker, or the command of a killed one. A standby may just have been elected."""
 
 
 class Chaos:
@@ -151,7 +156,9 @@ class Chaos:
         while now() < end and not self.stopping.is_set():
             if not remaining:
                 remaining = self.rng.sample(sorted(self.faults), len(self.faults))
-                if self.cluster.fast_failover:  # most other faults leave the leader alive
+                if (
+                    self.cluster.fast_failover and "leader killed" in self.faults
+                ):  # most other faults leave the leader alive
                     remaining += ["leader killed"] * (len(remaining) // 3)
                     self.rng.shuffle(remaining)
                 remaining.sort(key=lambda name: self.faults[name].rolls_back)  # a short run reaches the failovers
@@ -198,6 +205,8 @@ class JobChaos(Chaos):
     def __init__(self, cluster: Cluster, rng: random.Random, stopping: threading.Event, *, isolated: bool) -> None:
         super().__init__(cluster, rng, stopping)
         self._isolated = isolated
+        if not isolated:
+            self.faults = {name: fault for name, fault in self.faults.items() if name not in ISOLATED_ONLY_FAULTS}
         self._path = cluster.diary.with_name(writes.FILE)
         self._fence_at_fault = 0
 
@@ -209,11 +218,13 @@ class JobChaos(Chaos):
         return super().inject(kind, *kinds, hold=hold)
 
     def rounds(self, seconds: float) -> None:
-        """Hold each of `FIRST_JOB_FAULTS` until a successor writes, and spend the remaining time on random faults."""
+        """Hold each of `FIRST_JOB_FAULTS` until a successor writes. An outage and random faults follow."""
         end = now() + seconds
         for kind in FIRST_JOB_FAULTS:
             if kind in self.faults and not self.stopping.is_set():
                 self.inject(kind, hold=lambda: self._wait_for_writes(above_fence=self._fence_at_fault))
+        if "everybody cut from store" in self.faults and not self.stopping.is_set():
+            self.inject("everybody cut from store", hold=partial(self.stopping.wait, LONG_FAULT_SECONDS))
         super().rounds(end - now())
 
     def _wait_for_writes(self, above_fence: int = 0) -> None:
@@ -231,10 +242,7 @@ class JobChaos(Chaos):
         report.effects = sum(write.source != writes.ELECTION for write in written)
         report.job_figures["terms with writes"] = len(writes.writing_terms(written))
         report.job_figures["overlapping jobs and commands"] = len(writes.overlaps(written))
-        report.errors += writes.violations(written, isolated=self._isolated)
-        if not self._isolated:  # nothing ends the command of a killed worker
-            report.job_figures["orphaned processes"] = len(report.left_behind)
-            report.left_behind = []
+        report.errors += writes.violations(written)
 
 
 def inside(directory: Path, seed: int, minutes: float, store: str, fast_failover: bool, job: str | None) -> int:

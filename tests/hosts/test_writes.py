@@ -15,20 +15,18 @@ def term(fence: int) -> list[Write]:
 @pytest.mark.parametrize("successor", [ELECTION, JOB, COMMAND])
 def test_write_after_any_sign_of_a_successor_is_an_overlap(stale: str, successor: str) -> None:
     writes = [*term(7), *term(8), Write(9, successor), Write(8, stale)]
-    (violation,) = violations(writes, isolated=True)
+    (violation,) = violations(writes)
     assert stale in violation
-    assert violations(writes, isolated=False) == []
 
 
-def test_only_the_control_fails_without_an_overlap() -> None:
+def test_late_report_of_an_election_is_no_overlap() -> None:
     writes = [*term(7), *term(9), Write(8, ELECTION)]
-    assert violations(writes, isolated=True) == []
-    assert violations(writes, isolated=False)
+    assert violations(writes) == []
 
 
 @pytest.mark.parametrize("writes", [[], term(7), [Write(7, JOB), Write(8, JOB)], [*term(7), Write(8, COMMAND)]])
 def test_run_fails_unless_the_job_and_its_command_wrote_in_two_terms(writes: list[Write]) -> None:
-    assert violations(writes, isolated=True)
+    assert violations(writes)
 
 
 def test_partial_lines_are_not_read(tmp_path: Path) -> None:

@@ -20,13 +20,15 @@ from tests.hosts import writes
 from tests.hosts.crowd import Crowd
 from tests.support.programs.token_worker import STEP, Diarist, Diary, DiaryHandler
 
-SCRIPT = f'trap "" TERM; for _ in $(seq "$1"); do echo "$2 {writes.COMMAND}" >> "$3"; sleep {STEP}; done'
-"""Takes the number of writes, the fencing token and the file. Only SIGKILL stops it early."""
+SCRIPT = f'for _ in $(seq "$1"); do echo "$2 {writes.COMMAND}" >> "$3"; sleep {STEP}; done'
+"""Takes the number of writes, the fencing token and the file."""
+IGNORE_SIGTERM = 'trap "" TERM; '
+"""For an isolated run. After a shutdown, a thread's command gets 2 s for SIGTERM, which is longer than this lease."""
 
 
-def write_without_checking(path: Path, steps: int, term: Term) -> None:
+def write_without_checking(script: str, path: Path, steps: int, term: Term) -> None:
     """Write at least `steps` times, beside a command that does the same. Neither stops because the other has died."""
-    with subprocess.Popen(["sh", "-c", SCRIPT, "sh", str(steps), str(term.fence), path]) as command:
+    with subprocess.Popen(["sh", "-c", script, "sh", str(steps), str(term.fence), path]) as command:
         while steps > 0 or command.poll() is None:
             writes.append(path, term.fence, writes.JOB)
             time.sleep(STEP)
@@ -54,7 +56,9 @@ def main() -> None:
     options = json.loads(sys.argv[3])
     Crowd(diary, name, options["store"]).start(options.pop("lock_threads", 0))
     worker = UncheckedWorker(diary, name, **options)
-    job = functools.partial(write_without_checking, diary.path.with_name(writes.FILE), round(worker.seconds / STEP))
+    script = IGNORE_SIGTERM + SCRIPT if options["isolate_runs"] else SCRIPT
+    steps = round(worker.seconds / STEP)
+    job = functools.partial(write_without_checking, script, diary.path.with_name(writes.FILE), steps)
     try:
         worker.process(job)
     finally:

@@ -56,12 +56,8 @@ def overlaps(writes: Sequence[Write]) -> list[str]:
     ]
 
 
-def violations(writes: Sequence[Write], *, isolated: bool) -> list[str]:
-    """Return why a chaos run fails. A job in a thread is the control: it fails if it does not overlap."""
+def violations(writes: Sequence[Write]) -> list[str]:
+    """Return why a chaos run fails."""
     if len(writing_terms(writes)) < 2:
         return ["the job and its command wrote in fewer than two terms, so this run proves nothing"]
-    if isolated:
-        return overlaps(writes)
-    if not overlaps(writes):
-        return ["the job in a thread never overlapped its successor, so these faults prove nothing"]
-    return []
+    return overlaps(writes)

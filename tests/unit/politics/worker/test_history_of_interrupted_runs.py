@@ -175,10 +175,10 @@ def test_each_run_that_a_deployment_cuts_short_is_listed_once(deployment, fake_c
         worker.stop()
         fake_clock.pause(worker)  # its process exits
         worker = deployment.start(on_failover="rerun")
-        fake_clock.advance(5)
+        fake_clock.advance(RECOVERY_SECONDS)
     deployment.work = lambda _term: None
     worker.stop()
     fake_clock.pause(worker)
     deployment.start(on_failover="rerun")
-    fake_clock.advance(5)
+    fake_clock.advance(RECOVERY_SECONDS)
     assert deployment.outcomes() == ["interrupted"] * 4 + ["done"]

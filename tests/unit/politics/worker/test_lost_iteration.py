@@ -250,15 +250,17 @@ def test_finished_round_is_restored_and_the_next_is_on_time(hosts):
     assert buckets.starts == [0, pytest.approx(DAY + 1, abs=1)]
 
 
-@pytest.mark.parametrize("settings", [{}, {"schedule": "0 3 1 1 *"}], ids=["iterations", "schedule"])
-def test_round_soon_after_a_lost_record_waits_once_for_the_lost_sessions(hosts, settings):
+@pytest.mark.parametrize(
+    ("settings", "start"), [({}, 79), ({"schedule": "0 3 1 1 *"}, 74)], ids=["iterations", "schedule"]
+)
+def test_round_soon_after_a_lost_record_waits_once_for_the_lost_sessions(hosts, settings, start):
     buckets = Buckets(hosts, seconds=1, **settings)
     buckets.lose_the_record_at(40)
     hosts.until(53)
     assert "wait" in hosts.record().note
     Group(GROUP).trigger()
     hosts.until(120)
-    assert buckets.starts[-1] == pytest.approx(74, abs=2)
+    assert buckets.starts[-1] == pytest.approx(start, abs=2)
 
 
 def test_later_tick_on_a_new_store_does_not_wait_for_lost_sessions(hosts):

@@ -1,0 +1,18 @@
+"""Jobs that never check their term, in the simulation. `test_simulation.py` checks that the broken rules are caught."""
+
+from tests.simulation.runner import worlds
+from tests.simulation.store import TTL
+from tests.simulation.unchecked_jobs import UNCHECKED_FAULTS, UncheckedJobWorld
+from tests.simulation.world import LEADER, Fault
+
+
+def test_job_has_ended_before_the_next_term_under_random_faults():
+    done = worlds(20_000, kinds=UNCHECKED_FAULTS, make=UncheckedJobWorld, seconds=30.0)
+    assert sum(world.endings.total() for world in done) > 0, "no job had to be stopped"
+
+
+def test_job_of_a_cut_off_leader_stops_at_its_loop_or_ends_with_its_process():
+    faults = [Fault(4 * TTL * number, "cut", LEADER, 2 * TTL) for number in range(1, 12)]
+    world = UncheckedJobWorld(0, faults, 50 * TTL).run()
+    assert world.endings["stopped"] > 0
+    assert world.endings["exit"] > 0
