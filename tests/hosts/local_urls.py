@@ -1,4 +1,4 @@
-"""Services with loopback and wildcard URLs, used from their own host and from another, by this release and by 0.3.0.
+"""Services with loopback and wildcard URLs, used on their own host and another, by this and the previous release.
 
 The other host runs unrelated servers on the same ports. Prints what each client got, and the provider's log, as JSON.
 """
@@ -9,10 +9,9 @@ import random
 import subprocess
 import sys
 import tempfile
-from pathlib import Path
 
 from tests.hosts.network import Host, Network
-from tests.released import unpack
+from tests.released import PREVIOUS, packages_of
 from tests.support.processes import ROOT
 
 SERVE = """
@@ -76,7 +75,8 @@ until(lambda: len(registry.providers()) == 8)
 client = httpx.Client(transport=Transport(registry, lookup_timeout=0), timeout=30)
 actions = [lambda url: client.get(url).text, lambda url: registry.lookup(url, timeout=0), borrow]
 names = ["/".join(provider.service[:2]) for provider in registry.providers()]
-print(json.dumps({{name: [outcome(action, name) for action in actions] for name in names}}))
+results = {{name: [outcome(action, name) for action in actions] for name in names}}
+print(json.dumps(results | {{"localhost": httpx.get("http://localhost:8080", trust_env=False).text}}))
 """
 
 
@@ -86,7 +86,7 @@ def main(transport: str) -> None:
     network.start()
     with tempfile.TemporaryDirectory() as folder:
         store = f"sqlite:///{folder}/leases.db" if transport == "store" else ""
-        releases = {"new": ROOT, "old": unpack("0.3.0", Path(folder, "old"))}
+        releases = {"new": ROOT, "old": packages_of(PREVIOUS)}
         environment = os.environ | {"PYTHONPATH": str(ROOT), "XDG_STATE_HOME": folder}
         environment["POLITICS_SHARED_KEY_MODE"] = "optional"  # the old release has no key
 

@@ -33,8 +33,7 @@ def test_local_url_leads_to_its_provider_or_stays_on_its_host(transport):
         assert remote[f"new/{name}"] == remote[f"old/{name}"] == reached(f"{PROVIDER}:8080")
         assert results["old on other"][f"new/{name}"] == reached(f"{PROVIDER}:8080")
         assert name not in log
-    for name, port in (("Closed", 8081), ("Late", 8082)):
-        assert remote[f"new/{name}"] == ["not here"] * 3
-        assert remote[f"old/{name}"] == reached(f"{PROVIDER}:{port}", "refused")
+    for name in ("Closed", "Late"):
+        assert remote[f"new/{name}"] == remote[f"old/{name}"] == ["not here"] * 3
         assert log.count(f"{name} is only available on this host") == 1
-    assert results["old on other"]["old/Open"][0] == "unrelated", "the unrelated servers must be a real trap"
+    assert remote["localhost"] == "unrelated", "the unrelated servers must be a real trap"
