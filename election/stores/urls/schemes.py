@@ -1,5 +1,7 @@
 """Splits a store URL in the way that its scheme requires."""
 
+import os
+import re
 from urllib.parse import SplitResult, urlsplit
 
 from election.stores.adapters import ADAPTERS
@@ -13,6 +15,18 @@ def split_store_url(url: str) -> SplitResult:
         return split_server_url(url)
     parts = urlsplit(url)
     return with_own_options(parts._replace(scheme=own_scheme(parts.scheme)))
+
+
+def with_absolute_path(url: str) -> str:
+    """Return an SQLite URL with its relative path made absolute, or any other URL unchanged."""
+    scheme, rest = split_scheme(url)
+    path = re.sub(r"^/{0,3}", "", rest)
+    if scheme != "sqlite" or os.path.isabs(path) or path.startswith("~"):
+        return url
+    try:
+        return f"sqlite:///{os.path.join(os.getcwd(), path)}"
+    except OSError:  # the directory was deleted, which opening the store reports
+        return url
 
 
 def split_scheme(text: str) -> tuple[str, str]:
