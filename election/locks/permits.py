@@ -1,0 +1,23 @@
+"""The order in which an acquisition tries a semaphore's permits."""
+
+import random
+from collections.abc import Callable, Iterator, Sequence
+
+
+def permits_to_try(leases: Sequence[str], is_ours: Callable[[str], bool]) -> Iterator[str]:
+    """Yield the leases in random order, so that processes that start together do not all contend for the same one.
+
+    Those that this process holds come last. The shuffle is lazy, because the first lease is usually free.
+    """
+    remaining = list(leases)
+    ours = []
+    while remaining:
+        index = random.randrange(len(remaining))
+        lease = remaining[index]
+        remaining[index] = remaining[-1]
+        remaining.pop()
+        if is_ours(lease):
+            ours.append(lease)
+        else:
+            yield lease
+    yield from ours
