@@ -51,7 +51,7 @@ def ran_since(
             return _first_of(problems, Reason.FAILING) or _led_since(status, problems, earliest, period)
     level, text = _succeeded_since(status, earliest)
     if level is Severity.CRITICAL and status.hook_error:
-        text += f" A run does not count as a success after {status.hook_error}."
+        text += f" The job cannot run, because {status.hook_error}."
     wrong_clock = _first_of(problems, Reason.CLOCK)
     if wrong_clock and level is not Severity.CRITICAL:
         return wrong_clock  # the time of the last success is in doubt too
