@@ -268,7 +268,7 @@ def test_errors_explain_params_and_hide_passwords(shop, connect):
         send("GET", API, params={"q": "shoes"})
     with pytest.raises((httpx.InvalidURL, httpx2.InvalidURL, requests.exceptions.InvalidURL), match="params="):
         send("GET", API, params={"q[]": "shoes"})
-    shop.announce(down.url.replace("//", "//admin:opensesame@"), metadata={"login": "1"})
+    shop.announce(down.url.replace("//", "//opensesame@"), metadata={"login": "1"})
     with pytest.raises(CONNECT_ERRORS) as raised:
         send("GET", "distributed://me:opensesame@Shop/Api;login=1/")
     assert "opensesame" not in f"{raised.value} {raised.value.__notes__}"

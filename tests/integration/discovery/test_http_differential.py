@@ -15,7 +15,7 @@ import pytest
 import requests
 
 from discovery import Registry
-from discovery.http import ServiceSession, Transport
+from discovery.http import Adapter, ServiceSession, Transport
 from tests.support.certificates import make_certificates
 from tests.support.waiting import DEADLINE
 
@@ -84,20 +84,20 @@ def site(tmp_path_factory):
             threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
             stack.callback(server.shutdown)
         plain, tls, other = (f"{LOOPBACK}:{server.server_port}" for server in servers)
-        urls = {"Plain": f"http://{plain}", "Tls": f"https://{tls}/v1", "Login": f"http://admin:a%40b@{plain}/v1"}
+        urls = {"Plain": f"http://{plain}", "Tls": f"https://{tls}/v1"}
         registry = stack.enter_context(Registry("shop", interfaces=[LOOPBACK], store="memory://"))
         for name, url in urls.items():
             registry.register(name, url=url, shared=True, metadata={"version": "2"})
         yield registry, urls, f"http://{other}", str(folder / "ca.pem")
 
 
-def make_client(kind, registry, ca):
+def make_client(kind, registry, ca, **options):
     if library := {"httpx": httpx, "httpx2": httpx2}.get(kind):
         context = ssl.create_default_context(cafile=ca)
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        transport = Transport(registry, library.HTTPTransport(verify=context))
+        transport = Transport(registry, library.HTTPTransport(verify=context), **options)
         return library.Client(transport=transport, follow_redirects=True)
-    session = ServiceSession(registry)
+    session = ServiceSession(registry, **options)
     session.verify, session.trust_env = ca, False
     return session
 
@@ -121,17 +121,13 @@ def run(client, base, steps, places, copier=None):
 COPIERS = {"copied": copy.copy, "deep-copied": copy.deepcopy, "pickled": lambda it: pickle.loads(pickle.dumps(it))}
 
 
-@pytest.mark.parametrize("service", ["Plain", "Tls", "Login"])
+@pytest.mark.parametrize("service", ["Plain", "Tls"])
 @pytest.mark.parametrize("kind", ["httpx", "httpx2", "requests", *COPIERS])
 def test_distributed_url_behaves_like_the_providers_own(site, kind, service):
     registry, urls, elsewhere, ca = site
     url = urlsplit(urls[service])
     places = {"root": url.path, "origin": f"{url.scheme}://{LOOPBACK}:{url.port}", "elsewhere": elsewhere}
     for name, steps in SCENARIOS.items():
-        if (service, name) == ("Login", "redirects"):  # credentials in a direct URL replace the caller's header
-            steps = [(path, {"to": step["to"]}) for path, step in steps]
-        if (service, name) == ("Login", "cookie domains"):  # a cookie jar takes them for a part of the host name
-            continue
         results = []
         for base in (urls[service], f"distributed://shop/{service}"):
             with make_client(kind, registry, ca) as client:
@@ -156,7 +152,7 @@ def test_proxy_and_its_password_are_not_used_for_providers(site, kind, monkeypat
 
 @pytest.mark.parametrize("kind", ["httpx", "requests"])
 def test_secure_cookie_is_withheld_from_a_plain_provider_of_the_same_app(site, kind):
-    with make_client(kind, site[0], site[3]) as client:
+    with make_client(kind, site[0], site[3], share_cookies=True) as client:
         for cookie in ("session=1; Path=/; Secure", "theme=dark; Path=/"):
             client.get("distributed://shop/Tls/", headers={"Set": cookie})
         assert client.get("distributed://shop/Tls/").json()[4] == ["session=1", "theme=dark"]
@@ -170,6 +166,55 @@ def test_filter_survives_cookies_and_redirects(site, kind):
         response = client.get("distributed://shop/Tls;version=2/a", headers=headers)
     assert (response.json()[1], response.json()[4]) == ("/login", ["a=1"])
     assert ";version=2/" in str(response.url)
+
+
+@pytest.mark.parametrize("kind", ["httpx", "httpx2", "requests"])
+@pytest.mark.parametrize("attributes", ["; Path=/", ""])
+@pytest.mark.parametrize("login", ["", "/login", ";version=2/login", "%2F/login"])
+def test_cookie_reaches_every_url_of_its_own_service_and_no_other(site, kind, attributes, login):
+    def cookies_at(service):
+        pages = ["", "/a/b", ";version=2/a", "?version=2", "%2F/v1/a"]
+        return {tuple(client.get(f"distributed://shop/{service}{page}").json()[4]) for page in pages}
+
+    with make_client(kind, site[0], site[3]) as client:
+        client.get(f"distributed://shop/Plain{login}", headers={"Set": f"session=plain{attributes}"})
+        assert client.cookies["session"] == "plain"
+        assert (cookies_at("Plain"), cookies_at("Tls")) == ({("session=plain",)}, {("",)})
+
+        client.get(f"distributed://shop/Tls{login}", headers={"Set": f"session=tls; Secure{attributes}"})
+        assert (cookies_at("Plain"), cookies_at("Tls")) == ({("session=plain",)}, {("session=tls",)})
+
+        client.get(f"distributed://shop/Tls{login}", headers={"Set": f"session=; Max-Age=0{attributes}"})
+        assert (cookies_at("Plain"), cookies_at("Tls")) == ({("session=plain",)}, {("",)})
+
+        client.cookies.clear()
+        assert cookies_at("Plain") == {("",)}
+
+
+@pytest.mark.parametrize("entry", ["machine shop", "default"])
+def test_netrc_gives_a_service_no_login_even_after_a_redirect(site, entry, tmp_path, monkeypatch):
+    def received(url="distributed://shop/Plain/a", headers=None, **options):
+        headers = {"First": "/a", "To": "/b"} | (headers or {})
+        return session.get(url, headers=headers, timeout=DEADLINE, **options).json()[3]["Authorization"]
+
+    (tmp_path / "netrc").write_text(f"{entry} login upload password example")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
+    with ServiceSession(site[0]) as session:
+        assert received() is None
+        assert received(**TOKEN) == "Bearer t"
+        assert received(auth=("me", "x")) == received("distributed://me:x@shop/Plain/a") == "Basic bWU6eA=="
+
+
+def test_adapter_refuses_a_plain_session_but_not_a_subclass(site):
+    class Session(ServiceSession):
+        pass
+
+    with requests.Session() as plain, Session(site[0]) as subclass:
+        for session in (plain, subclass):
+            session.mount("distributed://", Adapter(site[0]))
+        assert subclass.get("distributed://shop/Plain/a", params={"id": 7}).json()[2] == [["id", "7"]]
+        with pytest.raises(TypeError, match="ServiceSession"):
+            plain.get("distributed://shop/Plain/a", params={"id": 7})
 
 
 def test_session_from_another_process_names_the_fix():

@@ -48,7 +48,6 @@ def test_provider_without_a_valid_http_url_has_no_endpoint(url):
 def test_endpoint_is_normalized_and_hides_its_credentials():
     endpoint = http_endpoint("http://user:secret@Web.Example.com:80")
     assert str(endpoint) == "http://web.example.com/"
-    assert endpoint.authorization == "Basic dXNlcjpzZWNyZXQ="
 
 
 @pytest.mark.parametrize(
