@@ -4,7 +4,7 @@ import base64
 import ssl
 import string
 from functools import partial
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead, responses
 from os import PathLike, fsdecode
 from pathlib import Path
 from urllib import request
@@ -13,6 +13,7 @@ from urllib.parse import SplitResult, quote, unquote_to_bytes, urlsplit
 
 from discovery.errors import BadURL
 from discovery.registry.local_urls import local_url
+from discovery.registry.provider.check_results import Failure, failure_of_error
 from discovery.remote.tls_files import ReloadedFiles
 
 MAX_BODY_BYTES = 1 << 20
@@ -41,8 +42,8 @@ class HTTPCheck:
         )
         self._authority = _Authority(authority)
 
-    def __call__(self) -> str:
-        """Return why the response is a failure, or an empty string. Raises `OSError` or `HTTPException`."""
+    def __call__(self) -> Failure | None:
+        """Return why the response is a failure, or None. Raises `OSError` or `HTTPException`."""
         hops = _Hops(self._address)
         opener = request.OpenerDirector()
         # Unlike `build_opener`, this list has no handler for proxies, files or FTP.
@@ -58,26 +59,29 @@ class HTTPCheck:
             opener.add_handler(handler)
         try:
             reason = self._get(opener, hops)
+            failure = Failure(reason) if reason else None
         except (OSError, HTTPException) as exc:
             error = exc
             if isinstance(exc, URLError) and isinstance(exc.reason, OSError):  # urllib wraps a socket's error
                 error = exc.reason
             if not hops.was_redirected:
                 raise error from None
-            reason = f"{type(error).__name__}: {error}"
-        if reason and hops.was_redirected:
-            return f"redirected to {hops.urls[-1]}: {reason}"
-        return reason
+            failure = failure_of_error(error)
+        if failure and hops.was_redirected:
+            detail = f"redirected to {hops.urls[-1]} and then {failure.detail or failure.reason}"
+            return Failure(f"{failure.reason}, after a redirect", detail)
+        return failure
 
     def _get(self, opener: request.OpenerDirector, hops: "_Hops") -> str:
         try:
             response = opener.open(request.Request(self._url.geturl(), headers=_HEADERS), timeout=self._timeout)
         except HTTPError as exc:
             with exc:
+                status = f"HTTP {exc.code} {responses.get(exc.code, '')}".rstrip()  # the server's phrase may be secret
                 if exc.code in _WRONG_HOST_STATUSES:
-                    return f"HTTP {exc.code} {exc.reason} {_explain_host(hops.urls[-1])}"
+                    return f"{status} {_explain_host(hops.urls[-1])}"
                 if exc.code not in range(300, 400):
-                    return f"HTTP {exc.code} {exc.reason}"
+                    return status
                 if "Location" in exc.headers:
                     return f"HTTP {exc.code}, a redirect loop or an invalid redirect"
                 return ""  # not a redirect, e.g. 304 Not Modified
