@@ -60,8 +60,13 @@ class CookieTranslator:
             return header
         sent = [part.strip() for part in header.split(";")]
         cookies = [cookie for cookie in sent if not cookie.startswith(_COPY_PREFIX)]
-        if request.has_filter or request.from_root:  # otherwise the jar has matched the originals
-            cookies += [cookie for cookie in _from_copies(sent, request, provider) if cookie not in cookies]
+        restored = _from_copies(sent, request, provider)
+        if not (request.has_filter or request.from_root):
+            # The jar has matched the originals, which the user may have changed or deleted. Add only a cookie that a
+            # namesake has displaced, as `Path=/` and the provider's registered path both become `Path=/Service`.
+            unchanged = {_split(cookie)[0] for cookie in restored if cookie in cookies}
+            restored = [cookie for cookie in restored if _split(cookie)[0] in unchanged]
+        cookies += [cookie for cookie in restored if cookie not in cookies]
         if not provider.origin.startswith("https:"):
             cookies = [cookie for cookie in cookies if self._may_go_unencrypted(cookie, request)]
         return "; ".join(cookies)

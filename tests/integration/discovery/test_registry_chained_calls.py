@@ -6,8 +6,8 @@ import secrets
 import pytest
 
 from discovery import Registry
-from discovery.errors import ServiceOnLoan
-from discovery.remote import address_of
+from discovery.errors import LoanLost, ServiceOnLoan
+from discovery.remote import address_of, by_reference
 from tests.support.processes import python
 from tests.support.waiting import DEADLINE
 
@@ -18,13 +18,19 @@ from discovery.remote import by_reference
 @by_reference
 class Menu:
     def back(self): return phone
+    def submenu(self): return Menu()
+    def title(self): return "Settings"
 class Phone:
     def unlock(self): return self
     def status(self): return {"phone": self}
     def steps(self): yield self
     def menu(self): return Menu()
+    def menus(self): yield Menu()
+    async def amenu(self): return Menu()
+    def home(self): return home
+    def is_home(self, menu): return menu is home
     def reboot(self): return "rebooted"
-phone = Phone()
+phone, home = Phone(), Menu()
 registry = Registry(sys.argv[1], interfaces=["127.0.0.1"])
 print(registry.register("Phone", phone, shared=True), flush=True)
 registry.serve_forever()
@@ -58,11 +64,41 @@ def test_async_borrower_can_chain_calls(registry, url):
     assert asyncio.run(chain()) == "rebooted"
 
 
-def test_result_is_an_ordinary_proxy_for_others_and_after_the_loan(registry, url):
+def test_device_that_returns_itself_shares_its_loan_with_nobody(registry, url):
     with registry.borrow(url, timeout=DEADLINE) as phone:
         unlocked = phone.unlock()
         with pytest.raises(ServiceOnLoan):
             registry.proxy(str(address_of(unlocked))).reboot()
-    assert unlocked.reboot() == "rebooted"
-    with registry.borrow(url, timeout=DEADLINE, holder="another"), pytest.raises(ServiceOnLoan):
+    with pytest.raises(LoanLost):
         unlocked.reboot()
+
+
+def test_references_end_with_their_loan_wherever_they_were_passed(registry, url):
+    with registry.borrow(url, timeout=DEADLINE) as phone:
+        menus = [phone.home(), phone.menu(), phone.menu().submenu(), phone.amenu(), *phone.menus()]
+        menus += [registry.proxy(str(address_of(menu))) for menu in menus]
+        assert [menu.title() for menu in menus] == ["Settings"] * 10
+        assert phone.home() == menus[0]
+        assert phone.is_home(menus[0])
+    with registry.borrow(url, timeout=DEADLINE) as phone:
+        assert phone.home().title() == "Settings"
+        for menu in menus:
+            with pytest.raises(LoanLost):
+                menu.title()
+    assert registry.lookup(url, timeout=DEADLINE).home().title() == "Settings"
+
+
+@by_reference
+class Axis:
+    def move(self):
+        return "moved"
+
+
+def test_reference_ends_when_the_owner_ends_the_loan_even_in_the_owners_process(registry):
+    name = f"Stage{secrets.token_hex(6)}"
+    registry.register(name, Axis)
+    with pytest.raises(LoanLost, match="returned during a loan"), registry.borrow(name) as stage:  # noqa: PT012
+        axis = stage.new()
+        assert axis.move() == "moved"
+        registry.unregister(name)
+        axis.move()

@@ -103,7 +103,7 @@ def test_check_that_hangs_or_raises_fails(make):
     with pytest.raises(ServiceNotFound, match="longer than"):
         registry.find("Api", timeout=0)
     released.set()
-    until(lambda: reasons(registry)[0].startswith("ValueError: no database"))
+    until(lambda: reasons(registry)[0] == "ValueError")
 
 
 def test_http_check_follows_the_status(make):
@@ -122,7 +122,7 @@ def test_http_check_follows_the_status(make):
         Handler.status = 204
         until(lambda: found(registry))
         server.shutdown()
-    until(lambda: "refused" in reasons(registry)[0])
+    until(lambda: "Refused" in reasons(registry)[0])
 
 
 def test_tcp_check_needs_a_listener_and_stops_with_the_service(make):

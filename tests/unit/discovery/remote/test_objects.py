@@ -29,7 +29,7 @@ def test_withdrawal_costs_the_same_however_many_objects_are_served(table: Object
     def steps_to_withdraw_one(count: int) -> int:
         addresses = [table.add(camera if same_object else Camera()) for _ in range(count)]
         with (
-            patch.object(objects, "_identity", wraps=objects._identity) as identified,
+            patch.object(objects, "identity", wraps=objects.identity) as identified,
             patch.object(table, "_is_from_add", wraps=table._is_from_add) as classified,
         ):
             table.remove_address(addresses[0])
