@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, TypedDict
 
 from election import BadPolicy, Candidate, LeasePolicy, Register
+from election.candidate import reserve_time_to_stop
 from election.durations import Duration
 from election.events import OnEvent
 from election.observation import Observation
@@ -59,6 +60,8 @@ class Candidacy:
         self.is_long_running = False
         """Whether the lease should have a leader at all times, unlike that of a `lead` block or a feed."""
         self.announces = False
+        self.reserves_time_to_stop = False
+        """Whether challengers wait half a lease longer, because the work is stopped only once the lease has expired."""
         self.outlives_loop = False
         """Whether its owner calls `close`. Otherwise it is closed when its loop ends."""
         self.membership: Membership | None = None
@@ -86,6 +89,8 @@ class Candidacy:
             self._register = find_store(self._options.get("store"), self._options.get("servers"))
             on_event = self._options.get("on_event")
             self._candidate = Candidate(self._register, self._name, self._policy, on_event=on_event)
+            if self.reserves_time_to_stop:
+                reserve_time_to_stop(self._candidate, lambda _note: True)
             if self.announces:
                 closes = self._owns_register()
                 self.membership = join_group(self._candidate, self._register, self._observation, closes=closes)
