@@ -35,7 +35,7 @@ def public_videos(engine: Any) -> list[int]:
 
 
 def test_embedded_worker_uses_the_engine_in_the_applications_loop(engine: Any, tmp_path: Path) -> None:
-    (code,) = [code for code in blocks(ROOT / "docs/jobs.md") if "in_current_loop" in code]
+    (code,) = [code for code in blocks(ROOT / "docs/jobs.md") if "async with JobWorker" in code]
     code = code.replace("postgresql://app@db.example.com/app", f"sqlite:///{tmp_path}/app.db")
     code = code.replace("postgresql+psycopg://app@db.example.com/app", f"sqlite+aiosqlite:///{tmp_path}/app.db")
     app: dict[str, Any] = {"__name__": "app"}

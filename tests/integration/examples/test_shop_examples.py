@@ -111,7 +111,6 @@ def test_recipe(framework: str, store: str, tmp_path: Path, monkeypatch: pytest.
     output = server.result()[1]
     assert output.count("sent the support report") == 2, "the shutdown waits for the job"
     assert "was interrupted" not in output
-    assert "in_own_loop" not in output, "no warning of a second event loop"
     history = politics("history", JOB, "--json").out
     assert history.count(json.dumps("done")) == 2
 
