@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import functools
-import logging
 from datetime import timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -13,23 +12,17 @@ import pytest
 
 from politics import BadPolicy, Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker, exclusive
 from politics.leading import work_while_leading
-from politics.runtime.term_parameter import accepting_term, report_term_parameter
+from politics.runtime.term_parameter import accepting_term, check_term_parameter
 from politics.testing import FakeTerm
 
 TERM = FakeTerm()
 Lease = Term
 
 
-@pytest.fixture
-def call(own_log):
-    """Returns a job's result, and the levels of what is logged about it."""
-    own_log.set_level(logging.INFO, "politics")
-
-    def call(job):
-        report_term_parameter("shop/job", job, "term")
-        return accepting_term(job, "term")(TERM), [record.levelname for record in own_log.records]
-
-    return call
+def call(job):
+    """Return the result of a job, after checking it as a start does."""
+    check_term_parameter("shop/job", job, "term")
+    return accepting_term(job, "term")(TERM)
 
 
 def passing_on(function):
@@ -57,8 +50,8 @@ class Report:
 
 
 @pytest.mark.parametrize("default", [False, 0, 1.5, "", b"", (), ["a"], {}, timedelta(1), Decimal(1), Path("out")])
-def test_plain_default_is_kept(call, default):
-    assert call(lambda search_term=default: search_term) == (default, ["INFO"])
+def test_plain_default_is_kept(default):
+    assert call(lambda search_term=default: search_term) == default
 
 
 @pytest.mark.parametrize(
@@ -71,12 +64,12 @@ def test_plain_default_is_kept(call, default):
         Report(),
     ],
 )
-def test_default_is_found_through_wrappers(call, job):
-    assert call(job) == ("north", ["INFO"])
+def test_default_is_found_through_wrappers(job):
+    assert call(job) == "north"
 
 
-def test_default_that_a_partial_has_replaced_is_not_reported(call):
-    assert call(functools.partial(lambda site=None: site, site="south")) == ("south", [])
+def test_default_that_a_partial_has_replaced_is_kept():
+    assert call(functools.partial(lambda site=None: site, site="south")) == "south"
 
 
 @pytest.mark.parametrize(
@@ -92,39 +85,40 @@ def test_default_that_a_partial_has_replaced_is_not_reported(call):
         Report().send_checked,
     ],
 )
-def test_job_that_asks_for_the_term_gets_it_quietly(call, job):
-    assert call(job) == (TERM, [])
+def test_job_that_asks_for_the_term_gets_it(job):
+    assert call(job) == TERM
 
 
-@pytest.mark.parametrize(
-    ("annotation", "logged"),
-    [
-        (Term | None, []),
-        (Optional["Term"], []),
-        ("Lease | None", []),
-        ("politics.AsyncTerm", []),
-        ("PaymentTerm | None", ["WARNING"]),
-        (type("PaymentTerm", (), {}), ["WARNING"]),
-    ],
-)
-def test_only_our_term_counts_as_an_annotation(call, annotation, logged):
+def annotated_as(annotation):
     def job(lease=None):
         return lease
 
     job.__annotations__ = {"lease": annotation}
-    assert call(job) == (TERM, logged)
+    return job
 
 
-def test_class_of_the_application_may_be_named_term(call):
+@pytest.mark.parametrize("annotation", [Term | None, Optional["Term"], "Lease | None", "politics.AsyncTerm"])
+def test_annotation_asks_for_the_term(annotation):
+    assert call(annotated_as(annotation)) is TERM
+
+
+@pytest.mark.parametrize("annotation", ["PaymentTerm | None", type("PaymentTerm", (), {})])
+def test_only_our_term_counts_as_an_annotation(annotation):
+    with pytest.raises(BadPolicy, match="lease"):
+        call(annotated_as(annotation))
+
+
+def test_class_of_the_application_may_be_named_term():
     module = {"__name__": "school"}
     exec("class Term(str): ...\ndef job(semester: Term = Term('fall')): return semester", module)
-    assert call(module["job"]) == ("fall", ["INFO"])
+    assert call(module["job"]) == "fall"
 
 
 @pytest.mark.parametrize("default", [None, FakeTerm(), object()])
-def test_other_default_is_replaced_with_a_warning(call, default, own_log):
-    assert call(lambda lease=default: lease) == (TERM, ["WARNING"])
-    assert "(*, lease=" in own_log.text
+def test_other_default_is_rejected(default):
+    with pytest.raises(BadPolicy, match=r"\(\*, only="):
+        call(lambda only=default: only)
+    assert call(lambda *, only=default: only) is default
 
 
 def with_session_after_self(method):
@@ -147,9 +141,9 @@ class Purger:
         Purger().perform,
     ],
 )
-def test_default_after_an_argument_that_a_decorator_may_supply_is_reported(call, job, own_log):
-    assert call(job) == (TERM, ["WARNING"])
-    assert "dry_run" in own_log.text
+def test_default_after_an_argument_that_a_decorator_may_supply_is_rejected(job):
+    with pytest.raises(BadPolicy, match="dry_run"):
+        call(job)
 
 
 def annotated(guard: Term, limit=10):
@@ -173,20 +167,19 @@ def annotated(guard: Term, limit=10):
         functools.partial(lambda site, guard, limit=10: guard, "north"),
     ],
 )
-def test_default_after_the_term_is_not_reported(call, job):
-    result, levels = call(job)
-    assert result is TERM
-    assert "WARNING" not in levels
+def test_default_after_the_term_is_accepted(job):
+    assert call(job) is TERM
 
 
-def test_term_after_another_default_is_reported(call):
-    assert call(lambda dry_run=False, term=None: dry_run) == (TERM, ["WARNING"])
+def test_term_after_another_default_is_rejected():
+    with pytest.raises(BadPolicy, match="Move term before dry_run"):
+        call(lambda dry_run=False, term=None: dry_run)
 
 
 @pytest.mark.parametrize("job", [Report.send, passing_on(Report.send)])
-def test_method_without_an_instance_runs_with_a_warning(call, job, own_log):
-    assert call(job) == (TERM, ["WARNING"])
-    assert "Report.send" in own_log.text
+def test_method_without_an_instance_is_rejected(job):
+    with pytest.raises(BadPolicy, match=r"Report\.send .* instance"):
+        call(job)
 
 
 def test_method_that_cannot_be_called_names_the_fix():
@@ -197,8 +190,7 @@ def test_method_that_cannot_be_called_names_the_fix():
 @pytest.mark.parametrize(
     ("base", "options"), [(TokenWorker, {}), (StaticQueueWorker, {"buckets": 1}), (ShardWorker, {"shards": 1})]
 )
-def test_perform_keeps_its_default(fake_clock, own_log, base, options):
-    own_log.set_level(logging.INFO, "politics")
+def test_perform_keeps_its_default(fake_clock, base, options):
     seen = []
 
     def perform(self, dry_run=False):
@@ -210,25 +202,26 @@ def test_perform_keeps_its_default(fake_clock, own_log, base, options):
     type("Job", (base,), {"perform": perform_part if options else perform})(group="job", **options).start()
     fake_clock.advance(50)
     assert seen == [False]
-    assert own_log.text.count("dry_run") == 1
 
 
-def test_scheduler_reports_once_at_start_up_and_hides_the_value(fake_clock, own_log):
-    seen = []
+def test_every_api_refuses_to_start_such_a_job(fake_clock):
+    async def remind(only=None): ...
+
     jobs = Scheduler("shop")
-    jobs.every(10, name="sync")(lambda api_key="s3cret": seen.append(api_key))
-    own_log.set_level(logging.INFO, "politics")
-    jobs.start()
-    fake_clock.advance(25)
-    assert set(seen) == {"s3cret"}
-    (line,) = [line for line in own_log.messages if "api_key" in line]
-    assert "shop/sync" in line
-    assert "s3cret" not in line
+    jobs.every(10)(remind)
+    entries = Scheduler("shop")
+    entries.each(dict, name="remind")(lambda key, only=None: None)
+    for start in (
+        jobs.start,
+        entries.start,
+        lambda: TokenWorker(group="job").start(remind),
+        lambda: asyncio.run(work_while_leading("job", remind)),
+    ):
+        with pytest.raises(BadPolicy, match="as only"):
+            start()
 
 
-def test_work_while_leading_keeps_a_default(own_log):
-    own_log.set_level(logging.INFO, "politics")
-
+def test_work_while_leading_keeps_a_default():
     async def main():
         seen = asyncio.Queue()
 
@@ -241,4 +234,3 @@ def test_work_while_leading_keeps_a_default(own_log):
             task.cancel()
 
     asyncio.run(main())
-    assert own_log.text.count("dry_run") == 1

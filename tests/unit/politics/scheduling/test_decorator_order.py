@@ -1,8 +1,12 @@
-"""A wrapper above `@jobs.every` is never called, so it gets a warning."""
+"""A wrapper above `@jobs.every` is never called, so the scheduler refuses to start."""
 
 import textwrap
 
 import pytest
+
+from politics import BadPolicy
+
+pytestmark = pytest.mark.usefixtures("fake_clock")
 
 HEAD = """
 import functools
@@ -31,36 +35,33 @@ def source_of(decorators):
     return "".join(f"@{name}\n" for name in decorators.split()) + "def bill(): ...\n"
 
 
-@pytest.fixture
-def warnings_of(fake_clock, own_log):
-    def start(source):
-        module = {}
-        exec(HEAD + source, module)
-        module["jobs"].start()
-        return [line for line in own_log.messages if "decorators" in line]
-
-    return start
+def start(source):
+    module = {}
+    exec(HEAD + source, module)
+    module["jobs"].start()
+    return module["jobs"]
 
 
 @pytest.mark.parametrize(
     "decorators", ["locked every", "without_wraps every", "locked without_wraps every", "locked every locked"]
 )
-def test_wrapper_above_is_reported_once(warnings_of, decorators):
-    (line,) = warnings_of(source_of(decorators))
-    assert "shop/bill" in line
+def test_wrapper_above_is_rejected(decorators):
+    with pytest.raises(BadPolicy, match=r"shop/bill.* decorators"):
+        start(source_of(decorators))
 
 
-def test_wrapper_of_a_static_method_is_reported(warnings_of):
-    assert warnings_of("class Shop:\n" + textwrap.indent(source_of("staticmethod locked every"), "    "))
+def test_wrapper_of_a_static_method_is_rejected():
+    with pytest.raises(BadPolicy, match="decorators"):
+        start("class Shop:\n" + textwrap.indent(source_of("staticmethod locked every"), "    "))
 
 
 @pytest.mark.parametrize(
     "decorators",
     ["every locked", "route every", "Task every", "replaced every", "jobs.every(5,name='locked') locked every"],
 )
-def test_other_decorators_are_not_reported(warnings_of, decorators):
-    assert not warnings_of(source_of(decorators))
+def test_other_decorators_are_accepted(decorators):
+    assert start(source_of(decorators)).running
 
 
-def test_second_function_for_other_callers_is_not_reported(warnings_of):
-    assert not warnings_of(source_of("every") + "@locked\ndef view(): return bill()\n")
+def test_second_function_for_other_callers_is_accepted():
+    assert start(source_of("every") + "@locked\ndef view(): return bill()\n").running

@@ -48,8 +48,8 @@ def test_worker_keeps_its_own_attributes_but_not_its_hooks(make, names):
 
 def test_attribute_that_cannot_be_sent_is_named():
     worker = Shop("shop", store="memory://")
-    worker.store = threading.Lock()
-    with pytest.raises(BadPolicy, match=r"self\.store"):
+    worker.mutex = threading.Lock()
+    with pytest.raises(BadPolicy, match=r"self\.mutex"):
         program.make_request(worker.perform, worker, None)
 
 
