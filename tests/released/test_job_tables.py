@@ -68,7 +68,7 @@ def test_repeated_or_stale_tick_enqueues_no_second_job(jobs: Jobs, store: str) -
 def test_queues_keep_job_states_order_and_pauses(jobs: Jobs, samples: Path) -> None:
     database = f"sqlite:///{samples}/jobs.db"
     with Queue(database, "letters", lease=TTL) as letters:
-        assert letters.put("another", key="Ann") == 9
+        assert letters.put("waits", key="Ann") == 9
         done = list[tuple[Any, int]]()
         for _ in range(3):
             with letters.claim(DEADLINE) as job:  # type: ignore[union-attr]

@@ -48,7 +48,7 @@ def check_jobs(url):
         assert jobs.receipt(1).result(0) == {"sent": True}
         with pytest.raises(NoResult, match="no such address"):
             jobs.receipt(2).result(0)
-        assert queue.put("duplicate", key="Ann") == 3
+        assert queue.put({"due": date(2030, 1, 2), "total": Decimal("9.99")}, key="Ann") == 3
         with queue.claim(DEADLINE) as job:
             assert job.data == {"due": date(2030, 1, 2), "total": Decimal("9.99")}
 

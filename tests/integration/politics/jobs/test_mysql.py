@@ -56,7 +56,7 @@ def test_keys_are_compared_byte_for_byte(queue: Queue) -> None:
     keys = ["a", "A", "ä", "a ", "😀", "😁", "ß", "ss", "🔑" * 125]
     numbers = [queue.put(key, key=key) for key in keys]
     assert len(set(numbers)) == len(keys)
-    assert [queue.put("again", key=key) for key in keys] == numbers
+    assert [queue.put(key, key=key) for key in keys] == numbers
     assert drained(queue) == keys
 
 

@@ -3,6 +3,7 @@
 import datetime
 import logging
 import os
+import pickle
 import re
 import signal
 import threading
@@ -19,7 +20,7 @@ from sqlalchemy.orm import Session
 
 from election import FenceGuard, StaleFence
 from election.errors import StoreUnavailable
-from politics.jobs import BadJob, JobLost, Queue, bulk_insert
+from politics.jobs import BadJob, JobLost, KeyTaken, Queue, bulk_insert
 from politics.jobs.tables import JobState
 from tests.integration.politics.jobs.conftest import Make
 from tests.support.awkward_errors import ApiError
@@ -111,32 +112,59 @@ def test_delayed_job_is_not_claimed_early(queue: Queue) -> None:
 
 def test_key_deduplicates_unfinished_jobs(queue: Queue) -> None:
     first = queue.put("a", key="k")
-    assert queue.put("b", key="k") == first
-    with taken(queue) as job:
-        assert queue.put("c", key="k") == first
-        assert job.key == "k"
+    assert queue.put("a", key="k") == first
+    job = taken(queue)
+    assert queue.put("a", key="k") == first
+    assert job.key == "k"
+    job.complete()
     second = queue.put("d", key="k", run_at=datetime.timedelta(hours=1))
     assert second > first
-    assert queue.put("e", key="k") == second
+    assert queue.put("d", key="k", run_at=datetime.timedelta(hours=1)) == second
 
 
-def test_key_warns_only_when_it_drops_different_data(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
+def test_key_of_a_job_with_other_data_is_taken(queue: Queue) -> None:
     first = queue.put({"order": 7, "step": "invoice"}, key="order-7")
     assert queue.put({"step": "invoice", "order": 7}, key="order-7") == first
-    assert "order-7" not in caplog.text
-    assert queue.put({"order": 7, "step": "ship"}, key="order-7") == first
-    assert "order-7" in caplog.text
+    with pytest.raises(KeyTaken, match="order-7") as taken_key:
+        queue.put({"order": 7, "step": "ship"}, key="order-7")
+    assert pickle.loads(pickle.dumps(taken_key.value)).job == first
+    assert queue.size() == 1
 
 
-def test_key_warns_when_a_job_enqueues_itself(make: Make, caplog: pytest.LogCaptureFixture) -> None:
+def test_key_of_a_job_that_is_due_at_another_time_is_taken(queue: Queue) -> None:
+    hour = datetime.timedelta(hours=1)
+    now = datetime.datetime.now(datetime.UTC)
+    delayed = queue.put("x", key="delayed", run_at=now + hour)
+    for run_at in (now + hour, (now + hour).astimezone(datetime.timezone(hour)), hour, 2 * hour):
+        assert queue.put("x", key="delayed", run_at=run_at) == delayed
+    for run_at in (None, hour / 2, now - hour, now + hour / 2, now + hour + datetime.timedelta(seconds=0.1)):
+        with pytest.raises(KeyTaken, match="another time"):
+            queue.put("x", key="delayed", run_at=run_at)
+    due = queue.put("x", key="due")
+    for run_at in (None, hour, -hour, now - hour):
+        assert queue.put("x", key="due", run_at=run_at) == due
+    with pytest.raises(KeyTaken, match="another time"):
+        queue.put("x", key="due", run_at=now + hour)
+
+
+def test_job_that_waits_for_a_retry_still_stands_for_its_duplicates(make: Make) -> None:
+    queue = make(backoff=3600)
+    first = queue.put("x", key="k")
+    with taken(queue):
+        raise OSError
+    assert queue.put("x", key="k") == first
+
+
+def test_key_of_the_calling_job_is_taken(make: Make) -> None:
     queue = make()
     first = queue.put("poll", key="k")
-    job = taken(queue)
-    assert queue.put("poll", key="k") == first  # outside the block, this is an ordinary duplicate
-    assert "free_key" not in caplog.text
-    with job:
-        assert queue.put("poll", key="k") == first
-    assert "free_key" in caplog.text
+    errors = []
+    with taken(queue):
+        try:
+            queue.put("poll", key="k")
+        except KeyTaken as error:
+            errors.append((error.job, "free_key" in str(error)))
+    assert errors == [(first, True)]
 
 
 def test_free_key_allows_a_duplicate_while_the_job_runs(queue: Queue) -> None:
@@ -144,7 +172,7 @@ def test_free_key_allows_a_duplicate_while_the_job_runs(queue: Queue) -> None:
     with taken(queue) as job:
         job.free_key()
         second = queue.put("b", key="k")
-        assert (second > first, queue.put("c", key="k")) == (True, second)
+        assert (second > first, queue.put("b", key="k")) == (True, second)
     with pytest.raises(JobLost):
         job.free_key()
     assert drained(queue) == ["b"]

@@ -2,7 +2,6 @@
 
 import contextlib
 import ctypes
-import logging
 import uuid
 from types import SimpleNamespace
 
@@ -12,7 +11,7 @@ from sqlalchemy import Engine, event, text
 
 from election import StoreUnavailable
 from election.stores.connections.idle_connection import IDLE_TRANSACTION_SECONDS, is_readable
-from politics.jobs import Jobs, Queue, bulk_insert
+from politics.jobs import Jobs, KeyTaken, Queue, bulk_insert
 from politics.jobs import mysql as mysql_adapter
 from politics.jobs import postgresql as postgresql_adapter
 from politics.jobs.admin import JobAdmin
@@ -187,25 +186,15 @@ def test_timeout_spares_idle_connections_and_the_users_transaction(queue, make, 
     assert drained(queue) == ["ours", "theirs", "theirs too", "stalled"]
 
 
-def test_log_handler_does_not_run_inside_the_transaction_of_a_tick(url):
+def test_call_of_a_tick_whose_key_is_taken_does_not_count_as_enqueued(url):
     name = uuid.uuid4().hex
-    seen = []
-    with contextlib.closing(Jobs(url)) as jobs, users_engine(url).connect() as connection:
-
-        class Handler(logging.Handler):
-            def emit(self, record):
-                committed = text("SELECT count(*) FROM politics_jobs_ticks WHERE schedule = :name")
-                if name in record.getMessage():
-                    seen.append(connection.scalar(committed, {"name": name}))
-
+    with contextlib.closing(Jobs(url)) as jobs:
         bill = jobs.task(name="bill", queue=name)(lambda customer: None)
         first = bill.later(1, key="bill")
-        logging.getLogger("politics").addHandler(handler := Handler())
-        try:
-            assert bill.later(2, key="bill", once=term(1, name)).id == first.id
-        finally:
-            logging.getLogger("politics").removeHandler(handler)
-    assert seen == [2]  # the tick's header and its call
+        with pytest.raises(KeyTaken):
+            bill.later(2, key="bill", once=term(1, name))
+        first.cancel()
+        assert bill.later(2, key="bill", once=term(1, name)).id != first.id
 
 
 def test_large_jobs_are_sent_in_small_batches(queue, monkeypatch):

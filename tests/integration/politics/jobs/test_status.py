@@ -174,18 +174,15 @@ def test_receipt_cancels_only_a_job_that_is_waiting(url: str) -> None:
         assert not jobs.receipt(10**30).cancel()
 
 
-def test_async_task_that_enqueues_itself_is_told_to_free_its_key(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_async_task_that_enqueues_itself_is_told_to_free_its_key(tmp_path: Path) -> None:
     jobs = Jobs(f"sqlite:///{tmp_path}/jobs.db")
 
     @jobs.task
     async def poll() -> None:
         poll.later(key="poll")
 
-    with JobWorker(jobs):
+    with JobWorker(jobs), pytest.raises(NoResult, match="free_key"):
         poll.later(key="poll").result(DEADLINE)
-    assert "free_key" in caplog.text
 
 
 def test_jobs_are_pickled_by_name() -> None:

@@ -29,7 +29,7 @@ with Queue(sys.argv[1]) as queue:
         with connection.cursor() as cursor:
             cursor.execute("CREATE TABLE orders (id INTEGER)")
         first = queue.put("first", on=connection)
-        assert queue.put("none", key="a", on=connection) == queue.put("same", key="a", on=connection)
+        assert queue.put("none", key="a", on=connection) == queue.put("none", key="a", on=connection)
     queue.put_many(["second", "third"], on=connection)
     try:
         with transaction.atomic():
