@@ -21,7 +21,7 @@ export function shape(tag, className, attributes) {
 /** Return the leaderless gaps between the leaderships and after the last one. */
 export function gaps(led) {
   return led
-    .map((entry, number) => ({ since: entry.until, until: led[number + 1]?.since ?? null, end: entry.end }))
+    .map((entry, number) => ({ since: entry.until, until: led[number + 1]?.since ?? null, end: entry.end, after: entry }))
     .filter(({ since, end }) => since !== null && end !== "ended unseen" && end !== "released")
     .filter(({ since, until, end }) => end === "fell silent" || until === null || until - since >= HANDOVER_SECONDS);
 }
@@ -96,9 +96,9 @@ function describe(led, runs, without) {
 
 /** Return the leaderships as a table, latest first. */
 export function table(led) {
-  const after = new Map(gaps(led).map((gap) => [gap.since, gap]));
+  const after = new Map(gaps(led).map((gap) => [gap.after, gap]));
   const rows = led.map((entry) => {
-    const gap = after.get(entry.until);
+    const gap = after.get(entry);
     const gapText = gap?.until ? `no leader for ${span(gap.until - gap.since)}` : gap ? "no leader since" : "";
     const terms = entry.terms > 1 ? `${entry.terms} terms seen` : "";
     const until = entry.until === null ? "" : moment(entry.until);
