@@ -90,6 +90,17 @@ class Stuck(Worker):
         threading.Event().wait()
 """
 
+TASKS = """
+from pathlib import Path
+from politics.jobs import Jobs
+
+jobs = Jobs(f"sqlite:///{Path(__file__).parent}/jobs.db")
+
+@jobs.task
+def mail():
+    pass
+"""
+
 EMBEDDED = """
 import runpy, sys, threading
 from prometheus_client import REGISTRY, start_http_server
@@ -115,6 +126,7 @@ class Night:
         self.file.write_text(APPLICATION)
         self.store = stack.enter_context(Memcached())
         self.workers: dict[int, Process] = {}
+        self.job_workers: dict[int, Process] = {}
         self.group_label = "group="
         self.stack = stack
         self._scrapes: list[dict[str, float]] = []
@@ -159,7 +171,7 @@ class Night:
     def scrape(self) -> dict[str, float]:
         samples = {}
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        for port in self.workers:
+        for port in (*self.workers, *self.job_workers):
             with opener.open(f"http://127.0.0.1:{port}/metrics", timeout=DEADLINE) as response:
                 lines = response.read().decode().splitlines()
             for series, value in (line.rsplit(" ", 1) for line in lines if line.startswith(USED_METRICS)):
@@ -202,6 +214,25 @@ def every_process_stops(night: Night) -> None:
     assert night.alerts() == {"NoWorker"}
     night.check(Severity.CRITICAL, "Start one")
     night.start("rare")
+
+
+def the_only_job_worker_stops(night: Night) -> None:
+    tasks = night.folder / "tasks.py"
+    tasks.write_text(TASKS)
+
+    def start_job_worker() -> None:
+        port = free_port()
+        words = ["work", f"{tasks}:jobs", "--metrics-port", str(port)]
+        night.job_workers[port] = night.stack.enter_context(python(IMPATIENT_CLI, *words))
+        night.job_workers[port].line("metrics on port")
+        until(lambda: night.scrape()["politics_job_worker_ready"])
+
+    night.start("Worker")
+    start_job_worker()
+    assert night.alerts() == set()
+    night.job_workers.popitem()[1].stop()
+    assert night.alerts() == {"NoJobWorker"}
+    start_job_worker()
 
 
 def the_store_stops(night: Night) -> None:
@@ -334,6 +365,7 @@ def the_targets_have_a_group_label(night: Night) -> None:
 
 PAGES: dict[Callable[[Night], None], str] = {
     every_process_stops: "PoliticsNoWorker stopped",
+    the_only_job_worker_stops: "PoliticsNoJobWorker",
     the_store_stops: "PoliticsStoreUnreachable store",
     no_worker_may_lead: "PoliticsNoLeader newborn leaderless",
     the_record_is_unreadable: "PoliticsNoLeader unreadable",

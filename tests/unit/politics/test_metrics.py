@@ -177,7 +177,7 @@ def test_store_is_reachable_from_its_first_response_until_it_fails() -> None:
 
 @pytest.mark.parametrize("file", ["deploy/alerts.yaml", "docs/monitoring-reference.md"])
 def test_alerts_refer_to_existing_metrics(file: str) -> None:
-    known = {"politics_jobs_total", "politics_job_seconds"}  # from `JobMetrics`
+    known = {"politics_jobs_total", "politics_job_seconds", "politics_job_worker_ready"}  # from `JobMetrics`
     for family in Metrics("pork").registry.collect():
         known |= {family.name, *(sample.name for sample in family.samples)}
     named = set(re.findall(r"\bpolitics_[a-z_]+(?![a-z_/.])", (ROOT / file).read_text()))
