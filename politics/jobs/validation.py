@@ -7,10 +7,10 @@ from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any
 
+from election.stores.urls.masking import mask_passwords
 from politics.jobs.errors import BadJob
 from politics.jobs.transitions import When
 from politics.jobs.typed_json import as_json, dumps, loads
-from politics.runtime.error_text import mask_passwords
 
 MAX_DATA_BYTES = 1 << 20
 """The size limit for a job's data, as UTF-8 JSON."""

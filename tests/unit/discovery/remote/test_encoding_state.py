@@ -4,7 +4,7 @@ import array
 import dataclasses
 import functools
 import json
-import queue
+import logging
 import re
 import threading
 import uuid
@@ -90,7 +90,7 @@ class Search:
 
     def __post_init__(self):
         self.lock, self.pattern = threading.Lock(), re.compile(self.text)
-        self.recent, self.pending = deque[str](), queue.Queue[str]()
+        self.recent, self.owner, self.log = deque[str](), self, logging.getLogger("search")
 
     @functools.cached_property
     def letters(self):
@@ -126,12 +126,45 @@ def test_unsendable_attributes_are_recreated_by_the_constructor():
 
 
 @pytest.mark.parametrize(
-    "change", [lambda s: s.recent.append("x"), lambda s: s.pending.put("x"), lambda s: setattr(s, "other", object())]
+    "change",
+    [
+        lambda s: s.recent.append("x"),
+        lambda s: setattr(s, "recent", threading.Lock()),
+        lambda s: setattr(s, "other", object()),
+    ],
 )
 def test_sender_is_told_about_state_that_would_be_lost(change):
     change(search := Search("a+"))
     with pytest.raises(CannotTravel, match=r"Search\.\w+"):
         CODEC.dumps(search)
+
+
+class Table:
+    """Like a DataFrame, whose `==` is another table."""
+
+    __hash__ = None
+
+    def __eq__(self, other):
+        return Table()
+
+
+class Lock:
+    """A door's, not a thread's."""
+
+
+@by_value
+@dataclasses.dataclass
+class Order:
+    kind: str
+
+    def __post_init__(self):
+        self.helper = {"table": Table, "client": object, "door": Lock, "event": threading.Event}[self.kind]()
+
+
+@pytest.mark.parametrize("kind", ["table", "client", "door", "event"])
+def test_helper_that_may_have_changed_is_refused_with_the_remedy(kind):
+    with pytest.raises(CannotTravel, match=r"Order\.helper.*cached_property"):
+        CODEC.dumps(Order(kind))
 
 
 def test_state_survives_a_process_that_does_not_know_the_class(monkeypatch):

@@ -1,19 +1,21 @@
 """A `by_value` class that has gained a field in the sender or the receiver."""
 
+import copy
 import dataclasses
+import gc
 from typing import NamedTuple
 
 import attrs
 import pydantic
 import pytest
 
-from discovery.errors import BadMessage
+from discovery.errors import BadMessage, CannotTravel
 from discovery.remote import by_value
-from discovery.remote.encoding import Codec
+from discovery.remote.encoding import Codec, by_text, new_fields, values
 from discovery.remote.encoding.values import class_name
 
 ARGUMENTS = Codec(lambda value: None, str)
-RESULTS = Codec(lambda value: None, str, drops_unknown_fields=True)
+RESULTS = Codec(lambda value: None, str, keeps_unknown_fields=True)
 
 
 @by_value
@@ -27,6 +29,12 @@ class OldData:
 class NewData:
     name: str
     dry_run: bool = False
+
+
+@by_value
+@dataclasses.dataclass(slots=True)
+class OldSlots:
+    name: str
 
 
 @by_value
@@ -47,6 +55,19 @@ class NewAttrs:
 class NewComputed:
     _name: str
     dry_run: bool = attrs.field(default=False, init=False)
+
+
+@by_value
+class NewModel(pydantic.BaseModel):
+    name: str
+    dry_run: bool = False
+
+
+@by_value
+@dataclasses.dataclass
+class NewList:
+    name: str
+    tags: list = dataclasses.field(default_factory=list)
 
 
 @by_value
@@ -122,21 +143,93 @@ def test_newer_receiver_uses_the_default(old, new):
     assert ARGUMENTS.loads(sent_to(new, old("apple"))) == {"items": [new("apple")]}
 
 
-@pytest.mark.parametrize(("old", "new"), [*VERSIONS, (OldModel, NewData), (OldValidatedData, NewData)])
-def test_older_caller_warns_once_for_each_class_and_sends_back_only_its_own_fields(old, new, monkeypatch, caplog):
-    monkeypatch.setattr("discovery.remote.encoding._outdated_classes", set())
-    message = sent_to(old, new("apple"))
-    result = RESULTS.loads(message)
-    RESULTS.loads(message.replace(b"dry_run", b"another"))
-    [warning] = [line for line in caplog.messages if old.__name__ in line]
-    assert "dry_run" in warning
-    assert b"dry_run" not in RESULTS.dumps(result)
+ACCOUNTS, MAILER = ("Accounts",), ("Mailer",)
+every_form = pytest.mark.parametrize(
+    ("old", "new"), [*VERSIONS, (OldSlots, NewData), (OldModel, NewModel), (OldValidatedData, NewData)]
+)
+
+
+@pytest.fixture(autouse=True)
+def _nothing_is_kept_yet(monkeypatch):
+    monkeypatch.setattr(new_fields, "_kept_names", {})
+
+
+def changed(new):
+    value = new(name="apple")
+    if isinstance(value, tuple):
+        return value._replace(dry_run=True)
+    object.__setattr__(value, "dry_run", True)
+    return value
+
+
+def read(old, value):
+    """Return `value` as an older caller gets it from Accounts."""
+    return RESULTS.loads(sent_to(old, value), ACCOUNTS)["items"][0]
+
+
+def send(value, service, its_class):
+    """Return an older caller's `value` as a provider with `its_class` gets it."""
+    data = RESULTS.dumps([value], service)
+    return ARGUMENTS.loads(data.replace(class_name(type(value)).encode(), class_name(its_class).encode()))[0]
+
+
+@every_form
+def test_object_that_an_older_caller_sends_on_arrives_whole(old, new):
+    received = read(old, changed(new))
+    assert send(received, ACCOUNTS, new).dry_run is send(received, MAILER, new).dry_run is True
+
+
+@every_form
+def test_older_provider_refuses_the_field_only_if_it_came_from_its_service(old, new):
+    received = read(old, changed(new))
+    assert send(received, MAILER, old) == old(name="apple")
+    with pytest.raises(BadMessage, match="dry_run"):
+        send(received, ACCOUNTS, old)
+
+
+@every_form
+def test_copy_is_refused_by_the_caller_only_on_its_way_back(old, new):
+    unchanged = read(old, new(name="apple"))
+    duplicate = copy.deepcopy(read(old, changed(new)))
+    with pytest.raises(CannotTravel, match="dry_run"):
+        send(duplicate, ACCOUNTS, new)
+    assert send(duplicate, MAILER, old) == send(unchanged, ACCOUNTS, old) == old(name="apple")
+
+
+@pytest.mark.parametrize(("old", "new"), [*VERSIONS, (OldModel, NewModel), (OldData, NewList)])
+def test_field_with_its_default_holds_nothing_back(old, new):
+    received = read(old, new(name="apple"))
+    assert send(received, ACCOUNTS, old) == send(old(name="apple"), ACCOUNTS, old) == old(name="apple")
+
+
+def test_marks_survive_a_process_that_does_not_know_the_class(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.delitem(values.registered_classes, class_name(NewData))
+        unknown = ARGUMENTS.loads(ARGUMENTS.dumps(NewData("apple")))
+    forwarded = ARGUMENTS.dumps(unknown).replace(b"NewData", b"OldData")
+    assert send(RESULTS.loads(forwarded, ACCOUNTS), ACCOUNTS, OldData) == OldData("apple")
+    assert by_text.dumps(unknown) == by_text.dumps(NewData("apple"))
+
+
+def test_stored_value_has_no_marks():
+    assert by_text.dumps(NewData("apple")).endswith(b'{"d":["name","apple","dry_run",false]}]}')
+
+
+def test_memory_for_kept_fields_is_bounded_and_a_forgotten_object_is_refused(monkeypatch):
+    monkeypatch.setattr(new_fields, "MAX_PINNED_INSTANCES", 2)
+    monkeypatch.setattr(new_fields, "_pinned", type(new_fields._pinned)())
+    oldest, *_ = (read(OldTuple, changed(NewTuple)) for _ in range(3))
+    with pytest.raises(CannotTravel):
+        send(oldest, ACCOUNTS, NewTuple)
+    key = id(read(OldData, changed(NewData)))
+    gc.collect()
+    assert key not in new_fields._weakly_held
 
 
 @pytest.mark.parametrize("receiver", [NewData, OpenModel, RenamedModel])
-def test_caller_that_keeps_the_field_does_not_warn(receiver, caplog):
-    RESULTS.loads(sent_to(receiver, NewData("apple")))
-    assert receiver.__name__ not in caplog.text
+def test_caller_whose_class_takes_the_field_may_send_new_instances(receiver):
+    read(receiver, changed(NewData))
+    assert send(receiver(name="pear"), ACCOUNTS, receiver).name == "pear"
 
 
 def test_pydantic_keeps_its_own_rules():

@@ -234,7 +234,7 @@ def test_served_method_is_called(app):
 def test_class_travels_by_value_although_the_sender_has_a_new_field(app, name):
     cls = by_value(getattr(app, name))
     arguments = Codec(lambda value: None, str)
-    results = Codec(lambda value: None, str, drops_unknown_fields=True)
+    results = Codec(lambda value: None, str, keeps_unknown_fields=True)
     message = arguments.dumps(cls(5))
     assert arguments.loads(message) == cls(5)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from election.masking import MAX_MESSAGE_CHARS, mask_passwords
+from election.stores.urls.masking import MAX_MESSAGE_CHARS, mask_passwords
 
 
 @pytest.mark.parametrize(
