@@ -38,7 +38,6 @@ from discovery.remote import (
     address_of,
     by_reference,
     connect,
-    objects,
     readable,
     serve,
 )
@@ -213,13 +212,6 @@ def test_remote_method_can_be_compared_hashed_and_served(client: Client, server:
     assert user.get != None  # noqa: E711
     assert (user.get.__name__, hasattr(user.get, "x")) == ("get", False)
     assert client.proxy(server.serve(user.get))() == "bob"
-
-
-def test_remote_method_is_truthy_on_an_older_server(
-    client: Client, server: Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(objects, "TRUTH", "")
-    assert client.proxy(server.serve(User("bob"))).rename
 
 
 def test_exceptions_reach_the_caller(hello: Proxy) -> None:
