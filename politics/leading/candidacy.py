@@ -112,11 +112,16 @@ class Candidacy:
         self._candidate = None
 
 
+def check_bool(value: object, setting: str) -> bool:
+    """Return `value`, or raise `BadPolicy` unless it is a bool. A string such as `"false"` would count as true."""
+    if not isinstance(value, bool):
+        raise BadPolicy(f"{setting} must be True or False, not {value!r}")
+    return value
+
+
 def check_announce(announce: object, setting: str) -> None:
     """Raise `BadPolicy` for a setting with which `join_group` would fail later, on another thread."""
-    if not isinstance(announce, bool):
-        raise BadPolicy(f"{setting} must be True or False, not {announce!r}")
-    if announce:
+    if check_bool(announce, setting):
         heartbeat()
 
 
