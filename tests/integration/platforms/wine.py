@@ -25,6 +25,12 @@ def default_store(tmp_path, monkeypatch):
 
 
 @pytest.fixture
+def shared_key(monkeypatch):
+    """Windows and Linux keep their default keys in different places."""
+    monkeypatch.setenv("POLITICS_SHARED_KEY", "k" * 32)
+
+
+@pytest.fixture
 def programs():
     return {name: [RUN, name] for name in ("politics", "python")}
 
@@ -80,6 +86,7 @@ with Registry(app="mixed") as registry:
 """
 
 
+@pytest.mark.usefixtures("shared_key")
 def test_windows_and_linux_share_a_cluster(memcached, tmp_path):
     def start(name, *python):
         return running("setsid", *python, "-c", MEMBER, memcached.url, tmp_path / name)
