@@ -159,6 +159,21 @@ def test_schedulers_shards_locks_and_commands_work_under_a_prefix(cluster, names
     assert "sends change notifications" in report
 
 
+@pytest.mark.parametrize(("option", "after_stop"), [("", 2), ("&announce=no", 0)])
+def test_check_notices_a_stopped_scheduler_unless_announcements_are_off(url, tmp_path, option, after_stop):
+    def check():
+        return politics("status", "--check", "shop", *store, **no_multicast)
+
+    (tmp_path / "shop.py").write_text(APPLICATION.replace("every(1)", 'cron("0 3 1 1 *")'))
+    store = "--store", url + option
+    no_multicast = {"POLITICS_INTERFACES": "203.0.113.1"}
+    command = sys.executable, "-m", "politics", "run", f"{tmp_path}/shop.py:jobs", *store, "--lease-ttl", "3"
+    with running(*command, env=no_multicast) as application:
+        until(lambda: "next tick" in check().out)
+        assert application.stop() == 0
+    assert check().status == after_stop
+
+
 def test_standby_is_not_ready_until_its_role_lets_it_lead(cluster, opened):
     cluster.api.add_namespace("rollout", verbs=["get", "create", "update"])
     admin = opened(f"kubernetes://rollout?kubeconfig={cluster.api.admin_kubeconfig}&prefix=a&timeout=10")
