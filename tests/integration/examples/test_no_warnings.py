@@ -68,7 +68,8 @@ def test_example_starts_without_a_warning(path: Path, tmp_path: Path) -> None:
 def test_mistake_in_an_example_would_be_noticed(tmp_path: Path) -> None:
     example = tmp_path / "mistake.py"
     example.write_text(
-        "from politics import Scheduler\njobs = Scheduler('shop')\n@jobs.every(60)\ndef report(since=None): ...\n"
+        "from politics import TokenWorker\nclass Report(TokenWorker):\n"
+        "    group = 'report'\n    timeout = 60\n    def perform(self, term): ...\n"
     )
     assert "WARNING" in start_workers(example, tmp_path)
 
