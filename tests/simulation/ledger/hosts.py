@@ -199,8 +199,10 @@ class Hosts:
     def _event(self, kind: str, *, loses_data: bool = False) -> Iterator[None]:
         start = self._now()
         before = frozenset(self._workers)
+        is_in_a_run = any(run.outcome in ("unfinished", "stopped") for run in self._story.ledger[-1:])
         yield
-        self._story.events.append(Event(kind, start, self._now(), loses_data, before, frozenset(self._workers)))
+        after = frozenset(self._workers)
+        self._story.events.append(Event(kind, start, self._now(), loses_data, before, after, is_in_a_run))
 
     @contextlib.contextmanager
     def _store_down(self) -> Iterator[None]:

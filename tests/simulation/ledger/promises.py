@@ -5,7 +5,15 @@ from dataclasses import dataclass, replace
 
 from tests.simulation.ledger.excuses import Excuse
 from tests.simulation.ledger.story import BACKOFF_SECONDS, DAY_SECONDS, Command, Event, Run
-from tests.simulation.ledger.timeline import LEASE_SECONDS, PROMPT_SECONDS, RECOVERY_SECONDS, Span, Timeline, recovery
+from tests.simulation.ledger.timeline import (
+    LEASE_SECONDS,
+    PROMPT_SECONDS,
+    RECOVERY_SECONDS,
+    STOP_SECONDS,
+    Span,
+    Timeline,
+    recovery,
+)
 
 POLL_SECONDS = 0.5
 """How much later than the leader a standby learns what is in the record."""
@@ -111,7 +119,7 @@ class Promises:
             return record_age, Excuse.POSTPONED_BY_DOWNTIME
         is_in_a_failover = event.kind == "reboot" or self._timeline.last_calm(event.start) < event.start
         if event.after - event.before and is_in_a_failover:
-            return min(record_age, RECOVERY_SECONDS + RENEWAL_SECONDS), Excuse.POSTPONED_BY_NEWCOMER
+            return min(record_age, RECOVERY_SECONDS + STOP_SECONDS + RENEWAL_SECONDS), Excuse.POSTPONED_BY_NEWCOMER
         return POLL_SECONDS * max(1, len(event.after - event.before)), None
 
     def _is_nearly_over(self, event: Event, next_due: Span) -> bool:

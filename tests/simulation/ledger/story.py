@@ -53,6 +53,7 @@ class Event:
         start, end: when it began, and when the store and all the workers were back.
         loses_data: whether the store lost the job's record.
         before, after: the processes that were running at `start` and at `end`.
+        is_in_a_run: whether the ledger's last run was unfinished at `start`.
     """
 
     kind: str
@@ -61,6 +62,7 @@ class Event:
     loses_data: bool
     before: frozenset[int]
     after: frozenset[int]
+    is_in_a_run: bool = False
 
 
 @dataclass(frozen=True)

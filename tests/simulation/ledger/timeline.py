@@ -11,6 +11,8 @@ PROMPT_SECONDS = 2
 """How late a run may start although nothing holds it up."""
 RECOVERY_SECONDS = 12
 """How long a group may have no leader after a crash, or after the store is back. See leases.md."""
+STOP_SECONDS = LEASE_SECONDS / 2
+"""How much longer that is after a crash in a run, or after the store has lost a record that may have shown one."""
 RETRY_WAIT_SECONDS = 60
 """How long a worker may wait before it repeats its own failed run under `on_error="retry"`."""
 HEAD_START_SECONDS = LEASE_SECONDS / 2
@@ -106,7 +108,9 @@ class Timeline:
 
 def recovery(event: Event) -> Span:
     """Return the time in which an event may keep a run from starting."""
-    if event.loses_data or event.kind == "crash":
+    if event.loses_data or (event.kind == "crash" and event.is_in_a_run):
+        return Span(event.start, event.end + RECOVERY_SECONDS + STOP_SECONDS)
+    if event.kind == "crash":
         return Span(event.start, event.end + RECOVERY_SECONDS)
     return Span(event.start, event.end)
 
@@ -117,7 +121,7 @@ def _find_outages(events: list[Event]) -> list[Span]:
     for event in events:
         is_in_a_failover = any(outage.has(event.start) for outage in outages)
         if is_in_a_failover and not event.before & event.after:
-            outages.append(Span(event.start, event.end + RECOVERY_SECONDS))
+            outages.append(Span(event.start, event.end + RECOVERY_SECONDS + STOP_SECONDS * event.is_in_a_run))
         else:
             outages.append(recovery(event))
     return outages

@@ -11,5 +11,5 @@ kills. The judge reads only that ledger, and never sees a record.
 | `hosts` | plays a seed, and returns its ledger |
 | `judge` | the ledger's lines, and the promises that they must keep |
 
-**Not covered:** outages of the store, frozen hosts, and jobs that ignore `term.lost`.
+**Not covered:** frozen hosts. `unchecked_ledger` has outages of the store, and jobs that ignore `term.lost`.
 """

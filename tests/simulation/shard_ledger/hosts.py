@@ -8,12 +8,13 @@ from unittest.mock import patch
 from politics import ShardWorker, Term
 from politics.runtime.daemon import life_cycle_of
 from politics.testing import Rehearsal
-from tests.simulation.ledger.timeline import LEASE_SECONDS, RECOVERY_SECONDS
+from tests.simulation.ledger.timeline import LEASE_SECONDS, RECOVERY_SECONDS, STOP_SECONDS
 from tests.simulation.shard_ledger.judge import SHARDS, Line
 
 EVENTS = ("kill", "kill", "kill_and_replace", "join", "join", "stop", "drain", "replace", "rolling_deployment")
 EVENTS_PER_SEED = 10
 MAX_WORKERS = 4
+FAILOVER_SECONDS = RECOVERY_SECONDS + STOP_SECONDS
 HOOK_SECONDS = (0, 0.5, 2, 4)
 """How long a group's `on_assigned` may take."""
 FAILURE_RATES = (0, 0, 0.2)
@@ -104,7 +105,7 @@ class Hosts:
 
     def finish(self) -> list[Line]:
         self._failure_rate = 0
-        self._clock.advance(RECOVERY_SECONDS)
+        self._clock.advance(FAILOVER_SECONDS)
         for _ in range(SETTLE_SECONDS):
             if sum(len(worker.working) for worker in self._workers) == SHARDS:
                 break
@@ -132,7 +133,7 @@ class Hosts:
     def kill_and_replace(self) -> None:
         """Kill a process. Its replacement starts at about the time when the others take its shards."""
         self._kill(self._rng.choice(self._workers))
-        self.wait(LEASE_SECONDS / 2, RECOVERY_SECONDS)
+        self.wait(LEASE_SECONDS, FAILOVER_SECONDS)
         self._start()
 
     def join(self) -> None:
@@ -199,7 +200,7 @@ class Hosts:
     def _wait_for_a_new_owner(self) -> None:
         """Wait until `on_assigned` is called, for at most the length of a failover."""
         known = len(self._ledger)
-        end = self._clock.now() + RECOVERY_SECONDS
+        end = self._clock.now() + FAILOVER_SECONDS
         while self._clock.now() < end and not any(line.what == "assigned" for line in self._ledger[known:]):
             self._clock.advance(0.25)
 

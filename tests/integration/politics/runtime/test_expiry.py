@@ -1,0 +1,157 @@
+"""A job that has lost its lease, in real processes: its commands, the end of the process, and the release at exit."""
+
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+from election import open_register
+from election.cell import read_record
+from election.record import State
+from tests.support.applications import Applications
+from tests.support.waiting import DEADLINE, STEADY_TTL, until
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="child processes are found through /proc")
+
+PROGRAM = """
+import atexit, logging, os, subprocess, threading, time
+
+def note(text):
+    with open("notes", "a") as notes:
+        notes.write(text + "\\n")
+
+def note_state():
+    from election import open_register
+    from election.cell import read_record
+    note("at exit: " + read_record(open_register(os.environ["POLITICS_STORE"]), "job")[0].state)
+
+atexit.register(note_state)  # before ours, so it runs after them
+
+from concurrent.futures import ThreadPoolExecutor
+from politics import TokenWorker
+
+def one_step():
+    note("started")
+    print("buffered output")
+    threading.Event().wait()
+
+def in_a_pool():
+    with ThreadPoolExecutor() as pool:
+        pool.submit(one_step).result()
+
+def command():
+    script = "trap 'echo terminated >> notes' TERM; echo started >> notes; while :; do sleep 0.1; done"
+    try:
+        note(str(subprocess.run(["sh", "-c", script]).returncode) + " uploaded")
+    finally:
+        note("cleaned up")
+
+def beside_a_command():
+    subprocess.Popen(["sh", "-c", "trap '' TERM; sleep 600"])
+    one_step()
+
+class Job(TokenWorker):
+    group, iteration_length, lease_ttl, grace, announce = "job", 3600, {ttl}, 0.1, False
+
+    def perform(self, term):
+        {job}()
+
+    def on_elected(self, term):
+        threading.Thread(target=expire_on_request, args=(term._lease,), daemon=True).start()
+
+def expire_on_request(lease):
+    while not os.path.exists("expire"):
+        time.sleep(0.01)
+    os.remove("expire")
+    lease.resign(silent=True)
+
+logging.basicConfig(level=logging.INFO)
+if __name__ == "__main__":
+    {main}
+"""
+EMBEDDED = "Job().start(); threading.Event().wait()"
+
+
+@pytest.fixture
+def apps(tmp_path, old_store, monkeypatch):
+    monkeypatch.setenv("POLITICS_STORE", old_store)
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    with Applications(tmp_path) as apps:
+        yield apps
+
+
+def start(apps, job, main="Job().process()", *arguments, ttl=STEADY_TTL):
+    (apps.folder / "app.py").write_text(PROGRAM.format(job=job, main=main, ttl=ttl))
+    app = apps.start(*arguments, "app.py")
+    apps.wait_for("notes", "started")
+    return app
+
+
+def end_the_term(apps):
+    """The term ends without a release, as in a partition. `tests/hosts/outages.py` has real ones."""
+    (apps.folder / "expire").touch()
+
+
+@pytest.mark.parametrize("job", ["in_a_pool", "beside_a_command"])
+def test_process_exits_without_leaving_anything_running(apps, job):
+    app = start(apps, job)
+    end_the_term(apps)
+    assert app.wait(DEADLINE) == 124
+    until(lambda: not apps.states(), "its commands to end")
+    assert "at exit" not in apps.read("notes")
+
+
+@pytest.mark.real_time(reason="the exit does not wait for the log")
+def test_politics_run_restarts_itself_and_says_why(apps):
+    app = start(apps, "beside_a_command", "pass", "-m", "politics", "run")
+    children = set(apps.states()) - {app.pid}
+    end_the_term(apps)
+    apps.wait_for("notes", "started", count=2)
+    assert app.poll() is None
+    assert children.isdisjoint(apps.states())
+    (error,) = [line for line in apps.read("log").splitlines() if "does not stop" in line]
+    assert "lease_ttl" in error
+    assert "app.py" in error
+    assert "buffered output" in apps.read("log")
+
+
+@pytest.mark.parametrize("main", [EMBEDDED, "threading.Thread(target=Job().process).start()"], ids=["start", "thread"])
+def test_application_is_never_ended(apps, main):
+    app = start(apps, "one_step", main)
+    end_the_term(apps)
+    apps.wait_for("log", "may overlap")
+    with pytest.raises(subprocess.TimeoutExpired):
+        app.wait(1)
+
+
+@pytest.mark.real_time(reason="after a pause, SIGKILL follows SIGTERM at once")
+def test_command_is_terminated_and_then_killed_and_its_output_is_not_used(apps):
+    app = start(apps, "command", EMBEDDED)
+    end_the_term(apps)
+    apps.wait_for("notes", "cleaned up")
+    assert apps.read("notes").splitlines() == ["started", "terminated", "cleaned up"]
+    until(lambda: set(apps.states()) == {app.pid}, "the command to end")
+    apps.wait_for("log", "was interrupted")
+
+
+def test_lease_of_a_running_job_is_released_only_after_the_exit_handlers(apps, old_store):
+    app = start(apps, "one_step", ttl=60)
+    app.terminate()
+    assert app.wait(DEADLINE) == 124
+    assert "at exit: held" in apps.read("notes")
+    with closing(open_register(old_store)) as store:
+        assert read_record(store, "job")[0].state is State.OPEN
+
+
+def test_lease_is_left_to_expire_if_the_jobs_commands_outlive_the_process(apps, old_store):
+    app = start(apps, "beside_a_command", ttl=60)
+    app.terminate()
+    assert app.wait(DEADLINE) == 124
+    with closing(open_register(old_store)) as store:
+        assert read_record(store, "job")[0].state is State.HELD
+
+
+def test_thread_pool_of_an_abandoned_job_does_not_keep_the_process_alive(apps):
+    app = start(apps, "in_a_pool", "Job(time_limit=1).process()", ttl=60)
+    assert app.wait(DEADLINE) == 124
