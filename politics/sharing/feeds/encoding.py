@@ -22,7 +22,7 @@ def pack(value: Any) -> str:
     Raises:
         CannotTravel: the value is too large, or is neither plain data nor a dataclass.
     """
-    data = by_text.dumps(value)
+    data = by_text.dumps(value, limit=MAX_ITEM_BYTES)
     if len(data) > MAX_ITEM_BYTES:
         raise CannotTravel(f"{describe(value)} takes {len(data):,} bytes; the limit is {MAX_ITEM_BYTES:,}")
     return data.decode()
