@@ -207,6 +207,17 @@ def test_cancel_dead_letters_waiting_and_running_jobs(url: str, letters: Queue) 
     assert jobs(url, "cancel", running_job.id).status == 1
 
 
+def test_retry_of_dead_letters_leaves_canceled_jobs_alone(url: str, letters: Queue) -> None:
+    letters.put("Ann")
+    fail(letters)
+    canceled = [letters.put("Bob"), letters.put("Cy", key="cy")]
+    assert jobs(url, "cancel", *canceled).status == 0
+    assert jobs(url, "retry", "--dead", "letters").out.endswith(": 1\n")
+    assert letters.size() == 1
+    assert jobs(url, "retry", *canceled).status == 0
+    assert letters.size() == 3
+
+
 def test_purge_deletes_only_dead_letters_by_default(url: str, letters: Queue) -> None:
     letters.put_many(["Ann", "Bob", "Cid"])
     fail(letters)
