@@ -22,6 +22,8 @@ MODES = ("process", "start", "isolated")
 
 STOPS_WHEN_ASKED = ("polled", "awaited", "own_process")
 BLOCKS = tuple(job for job in JOBS if job not in STOPS_WHEN_ASKED)
+WAITS_FOR_A_COMMAND = ("run", "trap", "psql")
+WAITS_FOR_A_POOL = tuple(job for job in BLOCKS if job not in WAITS_FOR_A_COMMAND)
 ENTRY_POINT_CELLS = {
     ("run", "outage", "start"),
     ("polled", "sigterm", "start"),
@@ -137,21 +139,31 @@ def test_process_exits_if_a_thread_ignores_its_time_limit(app, old_store):
 # A store outage.
 
 
-@pytest.mark.parametrize(("job", "mode"), cells("outage", STOPS_WHEN_ASKED, ["process", "start"]))
-def test_thread_that_checks_its_term_rejoins_after_an_outage(app, apps, own_memcached):
+@pytest.mark.parametrize(("job", "mode"), cells("outage", STOPS_WHEN_ASKED + WAITS_FOR_A_COMMAND, ["process", "start"]))
+def test_thread_that_can_be_stopped_rejoins_after_an_outage(app, apps, own_memcached):
     app.start_working(own_memcached.url, lease_ttl=3)
     own_memcached.freeze()
-    apps.wait_for("events", "lease_over")
+    apps.wait_for("events", "slot_interrupted")
     own_memcached.thaw()
     app.assert_later_runs_succeed()
 
 
-@pytest.mark.parametrize(("job", "mode"), cells("outage", BLOCKS, ["process", "start"]))
-def test_blocked_thread_runs_on_through_an_outage(app, apps, own_memcached):
+@pytest.mark.parametrize(("job", "mode"), cells("outage", WAITS_FOR_A_POOL, ["process"]))
+def test_process_exits_if_a_thread_blocks_in_an_outage(app, own_memcached):
+    app.start_working(own_memcached.url, lease_ttl=3)
+    own_memcached.freeze()
+    app.assert_exits_and_leaves_nothing(124)
+    own_memcached.thaw()
+    app.start(own_memcached.url, lease_ttl=3)
+    app.assert_later_runs_succeed()
+
+
+@pytest.mark.parametrize(("job", "mode"), cells("outage", WAITS_FOR_A_POOL, ["start"]))
+def test_blocked_thread_of_an_application_runs_on_through_an_outage(app, apps, own_memcached):
     app.start_working(own_memcached.url, lease_ttl=3)
     own_memcached.freeze()
     apps.wait_for("events", "lease_over")
-    apps.wait_for("log", "without its lease")
+    apps.wait_for("log", "may overlap")
     own_memcached.thaw()
     app.assert_later_runs_succeed()
 
