@@ -19,10 +19,17 @@ PAUSE_SECONDS_PER_1000_TASKS = 0.004
 
 
 class _Mark:
-    pass
+    """What the tasks of one coroutine inherit. Create it in the task that runs that coroutine."""
+
+    def __init__(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self.creator = weakref.ref(task)
+        self.outer = _started_by.get()
+        """The mark that this one replaces in the creator's context, for as long as it does."""
 
 
-_started_by = ContextVar[_Mark | None]("politics_task_started_by", default=None)
+_started_by = ContextVar["_Mark | None"]("politics_task_started_by", default=None)
 
 
 class MarkedTasks:
@@ -31,18 +38,14 @@ class MarkedTasks:
     def __init__(self) -> None:
         mark = _Mark()
         self.mark = weakref.ref(mark)
-        task = asyncio.current_task()
-        assert task is not None
-        self.creator = weakref.ref(task)
-        """The current task. It has the mark too, until `stop_marking`."""
-        self._outer_mark = _started_by.get()
         _started_by.set(mark)
 
     def stop_marking(self) -> None:
         """Take the mark out of the current context. An async generator may be closed in one that never had it."""
-        if self.may_exist and _started_by.get() is self.mark():
-            _started_by.set(self._outer_mark)
-        self._outer_mark = None
+        mark = self.mark()
+        if mark and _started_by.get() is mark:
+            _started_by.set(mark.outer)
+            mark.outer = None
 
     @property
     def may_exist(self) -> bool:
@@ -61,8 +64,12 @@ class MarkedTasks:
 
 
 def _mark_of(task: Task) -> _Mark | None:
+    """Return the mark that a task has inherited. Inside a `lead` block, its context has one of its own instead."""
     context = context_of(task)
-    return None if context is None else context.get(_started_by)
+    mark = None if context is None else context.get(_started_by)
+    while mark and mark.creator() is task:
+        mark = mark.outer
+    return mark
 
 
 class _Searches:
@@ -95,7 +102,7 @@ class _Searches:
             self._pause_ends_at = asyncio.get_running_loop().time() + pause
         for wanted, result in waiting:
             if not result.cancelled():
-                result.set_result(found.get(wanted.mark(), set()) - {wanted.creator()})
+                result.set_result(found.get(wanted.mark(), set()))
 
 
 _searches = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Searches]()

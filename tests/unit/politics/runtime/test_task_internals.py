@@ -2,15 +2,18 @@
 
 import asyncio
 import contextvars
+import sys
 
 import pytest
 
 from politics.runtime import task_internals as internals
 
+# Since Python 3.14, `current_task()` does not see a task that is implemented in Python, so no program can use those.
+TASK_CLASSES = ["C"] if sys.version_info >= (3, 14) else ["C", "Python"]
 tenant = contextvars.ContextVar("tenant", default=None)
 
 
-@pytest.fixture(params=["C", "Python"])
+@pytest.fixture(params=TASK_CLASSES)
 def run(request):
     """Return a function like `asyncio.run`, for each implementation of `Task`."""
     task_class = asyncio.Task if request.param == "C" else asyncio.tasks._PyTask
