@@ -36,7 +36,7 @@ class Delivery:
         self._tick = tick
         self._guard = guard
         self._apply_async = scheduler.apply_async  # not looked up at start-up: Sentry patches RedBeat's in `beat_init`
-        self._aborted_by: Exception | None = None
+        self._aborted_by: BaseException | None = None
         self.sent = 0
         """How many messages `apply_async` has sent."""
         self.send_error: Exception | None = None
