@@ -68,7 +68,7 @@ try:
     with candidate.campaign(timeout=5, plan=plan, stop=threading.Event()) as leading:
         work(leading)
 except (LeadershipLost, NotElected, StoreUnavailable, BadRecord) as exc:
-    error: ElectionError = exc
+    error: LeadershipLost | ElectionError = exc
 
 assert_type(candidate.observe(), Iterator[Leader | None])
 for leader in candidate.observe(stop=threading.Event()):
