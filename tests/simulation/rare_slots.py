@@ -217,6 +217,10 @@ class SkippingWorld(RareSlotWorld):
 
     worker = SkippingWorker
 
+    def prepare(self, process: Process, worker: Worker) -> None:
+        super().prepare(process, worker)
+        worker.on_error = "done"  # "skip" forbids retries
+
 
 _should_restore, _learn, _check_recipient = slots.should_restore, SlotAgenda.learn, control._check_recipient
 
