@@ -13,7 +13,7 @@ from discovery.tuples.template import Fields, Template
 
 log = guarded_logger("discovery")
 
-STRANGER_WARNING = f"ignoring a provider of %s, because this process lacks its shared key. {KEY_REMEDY}"
+OUTSIDER_WARNING = f"ignoring a provider of %s, because this process lacks its shared key. {KEY_REMEDY}"
 MAX_QUEUED_CHANGES = 10_000
 """A watch drops its oldest changes beyond this number."""
 ChangeKind = Literal["added", "changed", "removed"]
@@ -72,7 +72,7 @@ class Watch(OfferWatch[ServiceChange]):
     Iterate over it or call `get`. The watch closes if its template raises.
     """
 
-    _has_warned_of_stranger = False
+    _has_warned_of_outsider = False
 
     def tell(self, change: ServiceChange) -> None:
         """Queue a change if its service matches the template."""
@@ -80,9 +80,9 @@ class Watch(OfferWatch[ServiceChange]):
             self.put(change)
 
     def _report(self, old: Offer | None, new: Offer | None) -> None:
-        if new and new.is_stranger and not self._has_warned_of_stranger and self._template.matches(new.service):
-            self._has_warned_of_stranger = True
-            log.warning(STRANGER_WARNING, new.service_url)
+        if new and new.is_outsider and not self._has_warned_of_outsider and self._template.matches(new.service):
+            self._has_warned_of_outsider = True
+            log.warning(OUTSIDER_WARNING, new.service_url)
         old = _if_healthy(old)
         new = _if_healthy(new)
         offer = new or old

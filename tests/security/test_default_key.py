@@ -73,9 +73,9 @@ def test_other_host_lists_a_service_but_cannot_use_it(on_another_host, store, ke
         assert [watch.get(DEADLINE).kind for _ in range(2)] == ["added", "removed"]
 
 
-def test_stranger_neither_blocks_a_name_nor_receives_its_calls(on_another_host, store):
-    with on_another_host(PRINTER, store) as stranger, Registry("office", store=store) as registry:
-        stranger.line("ready")
+def test_outsider_neither_blocks_a_name_nor_receives_its_calls(on_another_host, store):
+    with on_another_host(PRINTER, store) as outsider, Registry("office", store=store) as registry:
+        outsider.line("ready")
         until(lambda: registry.providers(PRINTER_URL))
         registry.register("Printer", ["ours"])
         assert [registry.lookup(PRINTER_URL).copy() for _ in range(4)] == [["ours"]] * 4
@@ -145,8 +145,8 @@ def test_ring_admits_no_other_host(on_another_host):
     take = "import sys; from discovery import connect; connect(sys.argv[1]).take(('job',))"
     with RingServer(port=0, host="127.0.0.1", announce=False) as ring:
         ring.space.write(("job",))
-        with on_another_host(take, Address("ring", "127.0.0.1", ring.port)) as stranger:
-            assert "POLITICS_SHARED_KEY" in stranger.result()[1]
+        with on_another_host(take, Address("ring", "127.0.0.1", ring.port)) as outsider:
+            assert "POLITICS_SHARED_KEY" in outsider.result()[1]
         assert ring.space.read_all(("job",)) == [("job",)]
 
 
