@@ -141,6 +141,15 @@ def test_what_root_creates_belongs_to_the_owner_of_the_home(tmp_path, key_path, 
     assert {path.stat().st_uid for path in (key_path, key_path.parent, tmp_path / "ours")} == {tmp_path.stat().st_uid}
 
 
+def test_every_call_without_a_key_is_rejected_as_such():
+    with Server("127.0.0.1") as server, Client(shared_key="") as client:
+        proxy = client.proxy(server.serve(["a memo"]))
+        for _ in range(20):
+            with pytest.raises(PermissionError, match="POLITICS_SHARED_KEY"):
+                proxy.copy()
+            assert client._pool._size == 0
+
+
 def test_ring_admits_no_other_host(on_another_host):
     take = "import sys; from discovery import connect; connect(sys.argv[1]).take(('job',))"
     with RingServer(port=0, host="127.0.0.1", announce=False) as ring:
