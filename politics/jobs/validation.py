@@ -10,7 +10,7 @@ from typing import Any
 from election.stores.urls.masking import mask_passwords
 from politics.jobs.errors import BadJob
 from politics.jobs.transitions import When
-from politics.jobs.typed_json import MAX_DATA_BYTES, TooLarge, as_json, dumps, loads
+from politics.jobs.typed_json import MAX_DATA_BYTES, as_json, dumps, loads
 
 MAX_ERROR_CHARS = 20_000
 """The limit for a stored error: half for the traceback and half for the message."""
@@ -23,8 +23,8 @@ def encoded(data: Any) -> str:
     """Serialize job data. Raise `BadJob` if it is unsupported or too large."""
     try:
         text = dumps(data)
-    except TooLarge as error:
-        raise BadJob(f"Cannot serialize job data: {error}. Store it in a file and pass the path") from None
+    except BadJob:  # it is too large
+        raise
     except (TypeError, ValueError, RecursionError) as error:
         supported = "JSON values, dates, times, Decimal, UUID and bytes"
         raise BadJob(f"Cannot serialize job data: {error}. Use {supported}, and pass other objects by id") from error
