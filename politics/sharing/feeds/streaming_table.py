@@ -244,7 +244,7 @@ class StreamingTable(AssignmentTable):
         return self._mark + self._done.bit_count()
 
     def _succeeded(self) -> int:
-        return self._finished() - self.dead_letters
+        return self._finished() - self.dead_letters - len(self._requeued)
 
     def settle(self, history: ItemAttempts, now: float) -> None:
         """Apply a stored failure: dead-letter the item, or schedule its retry."""

@@ -85,6 +85,18 @@ def test_nothing_is_dead_lettered_until_another_item_succeeds() -> None:
     assert fail(after, "new", 0.0).state is AttemptState.RETRYING
 
 
+def test_success_of_a_requeued_item_shows_that_there_is_no_outage() -> None:
+    requeued = [ItemAttempts(0, state=AttemptState.REQUEUED)]
+    items_table = StreamingTable(
+        Progress(1, 1), size=4, fence=first_fence(2), timeout=TIMEOUT, now=0.0, failed_items=requeued, attempts=2
+    )
+    items_table.join("a", "a:1", {}, 0.0)
+    items_table.join("b", "b:1", {0: 7}, 0.0)
+    assert fail(items_table, "a", 0.0).state is AttemptState.RETRYING
+    items_table.end("b", 0, 7, ItemOutcome.DONE, 0.0)
+    assert fail(items_table, "a", 10.0).state is AttemptState.DEAD_LETTERED
+
+
 def test_failed_item_goes_to_the_last_loop_after_its_own_has_ended() -> None:
     items_table = table("ab")
     fail(items_table, "a", 0.0)
