@@ -20,7 +20,7 @@ async def sleeps():
 
 
 async def gathers():
-    await asyncio.gather(sleeps(), asyncio.to_thread(int))
+    await asyncio.gather(sleeps(), sleeps())
 
 
 async def leaves_a_callback():
