@@ -179,7 +179,11 @@ def assert_reports_agree(job, cell, *, compares_times=True):
         assert ("crashed" if cell.ending.startswith("SIGKILL") else cell.last_run) in check.out
 
     (row,) = json.loads(job.command("status", "--json").out)
-    assert max((Status[problem["level"].upper()] for problem in row["problems"]), default=Status.OK) is cell.check
+    level = max((Status[problem["level"].upper()] for problem in row["problems"]), default=Status.OK)
+    if cell.kind == "lock":  # --ran-within ignores a failed command, but the check without names does not
+        assert level is (Status.WARNING if cell.last_run == "failed" else Status.OK)
+        check = politics("status", "--check", "--store", job.store)
+    assert level == check.status
     assert all(problem["text"].removesuffix(".") in check.out for problem in row["problems"])
     if compares_times:
         last_success = [entry["started"] for entry in entries if entry["outcome"] == "done"][-1]
