@@ -95,6 +95,7 @@ def simulate(
         result_expires=None,
         beat_max_loop_interval=0.0001,  # `LeaderScheduler.tick` waits this long in real time
         politics_store=f"memory://{uuid.uuid4().hex}",
+        politics_announce=False,
         politics_beat_scheduler="django",
         politics_lease_ttl=600,
     )

@@ -418,7 +418,7 @@ def tick_forever(beat: LeaderScheduler) -> NoReturn:
 def test_close_releases_a_lease_won_by_an_interrupted_campaign() -> None:
     store = Interrupted()
     app = Celery("shop", set_as_current=False)
-    app.conf.update(politics_store=store, result_expires=None)
+    app.conf.update(politics_store=store, politics_announce=False, result_expires=None)
     beat = LeaderScheduler(app)
     with pytest.raises(SystemExit):
         tick_forever(beat)
@@ -442,7 +442,7 @@ def test_renewal_only_reads_the_position(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(BeatAgenda, "__setattr__", record_writer)
     store = MemoryRegister()
     app = Celery("shop", set_as_current=False)
-    app.conf.update(politics_store=store, politics_lease_ttl=2, result_expires=None)
+    app.conf.update(politics_store=store, politics_announce=False, politics_lease_ttl=2, result_expires=None)
     beat = LeaderScheduler(app)
 
     def is_renewed_after_a_tick() -> bool:
@@ -498,7 +498,7 @@ def test_module_name_is_not_a_scheduler() -> None:
 def test_standby_keeps_one_notification_stream() -> None:
     store = MemoryRegister()
     app = Celery("shop", set_as_current=False)
-    app.conf.update(politics_store=store, politics_group="beats", result_expires=None)
+    app.conf.update(politics_store=store, politics_announce=False, politics_group="beats", result_expires=None)
     beat = LeaderScheduler(app)
     with Candidate(store, "beats").campaign() as term:
         held = len(store._process.get().watches["beats"])
@@ -517,6 +517,7 @@ def test_task_is_sent_only_when_every_clock_shows_its_tick() -> None:
     each_second = schedule(timedelta(seconds=1), relative=True)
     app.conf.update(
         politics_store=f"memory://{uuid.uuid4().hex}",
+        politics_announce=False,
         beat_schedule={"each": {"task": "record", "schedule": each_second}},
     )
 
