@@ -1,7 +1,7 @@
 """Which runs of APScheduler's jobs a new leader must skip, and which it must catch up.
 
 To a standby with in-memory jobs, every run since it started looks missed, and no run before that does. So each leader
-keeps its `Progress` in the lease metadata, and its successor moves each job's `next_run_time` to match.
+keeps its `RunProgress` in the lease metadata, and its successor moves each job's `next_run_time` to match.
 
 Progress is written right after jobs are submitted. If the leader is killed before that, the jobs may run twice. If it
 is killed afterwards, its running jobs die with it, as with a shared job store.
@@ -31,7 +31,7 @@ MAX_JOB_STORES = 4
 
 
 @dataclass(frozen=True)
-class Progress:
+class RunProgress:
     """How far the leaders have got. Times are Unix milliseconds."""
 
     submitted_ms: int = 0
@@ -84,7 +84,7 @@ class Progress:
         return any(_checksum(job.id) == job_id and _ceil_ms(job.next_run_time) <= run_ms for job in due_jobs)
 
 
-def skip_submitted_runs(group: str, jobs: Iterable[Any], progress: Progress) -> None:
+def skip_submitted_runs(group: str, jobs: Iterable[Any], progress: RunProgress) -> None:
     """Advance `jobs` past the times that earlier leaders have submitted."""
     latest = to_datetime(progress.submitted_ms)
     after = latest + timedelta(microseconds=1)
@@ -106,7 +106,7 @@ def skip_submitted_runs(group: str, jobs: Iterable[Any], progress: Progress) -> 
             job.modify(next_run_time=following)
 
 
-def first_missed_run(job: Any, progress: Progress, added_at: datetime, excused: float) -> datetime | None:
+def first_missed_run(job: Any, progress: RunProgress, added_at: datetime, excused: float) -> datetime | None:
     """Return the first run that no leader has submitted, and that was due before this process had the in-memory job.
 
     Args:

@@ -56,7 +56,7 @@ class Candidacy:
         self._in_use = threading.Lock()
         self._register: Register | None = None
         self._candidate: Candidate | None = None
-        self._observe: Observe = lambda: None
+        self._observe: Observe | None = None
         self.is_long_running = False
         """Whether the lease should have a leader at all times, unlike that of a `lead` block or a feed."""
         self.announces = False
@@ -76,6 +76,8 @@ class Candidacy:
             except BaseException:  # for example, the store has refused our password
                 self._close()
                 raise
+            finally:
+                self._observe = None  # it would keep the loop alive, and with it the task of a closed event loop
             if not self.outlives_loop:
                 self._close()
 
@@ -97,7 +99,11 @@ class Candidacy:
         return self._register, self._candidate
 
     def _observation(self) -> Observation | None:
-        return self._observe()
+        observe = self._observe
+        candidate = self._candidate
+        if observe:
+            return observe()
+        return candidate.observation(None) if candidate else None
 
     def _owns_register(self) -> bool:
         return self._register is not self._options.get("store")  # the application's own may have other users

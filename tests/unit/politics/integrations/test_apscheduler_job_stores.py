@@ -14,7 +14,7 @@ from apscheduler.triggers.cron import CronTrigger
 from election import BadPolicy, BadStoreURL, Candidate, look
 from election.stores.memory import MemoryRegister
 from politics.integrations.apscheduler import run_on_leader
-from politics.integrations.apscheduler_runs import NEXT_MS, Progress
+from politics.integrations.apscheduler_runs import NEXT_MS, RunProgress
 from tests.support.waiting import DEADLINE, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.dependency]
@@ -99,7 +99,7 @@ def test_leader_records_its_next_run_before_it_has_run_anything(store):
 
 def test_restarted_process_catches_up_once_from_the_recorded_next_run(store):
     due = seconds_ago(60)
-    record_progress(store, Progress().with_next_run(due))
+    record_progress(store, RunProgress().with_next_run(due))
     jobs = {
         "bill": daily(due),
         "default grace": daily(due, misfire_grace_time=1),

@@ -5,37 +5,39 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from politics.integrations.apscheduler_runs import MAX_JOB_STORES, Progress, election_delay
+from politics.integrations.apscheduler_runs import MAX_JOB_STORES, RunProgress, election_delay
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 NOON_MS = int(1000 * NOON.timestamp())
-PROGRESS = Progress().after_run(NOON).after_stored_run("default", "bill", NOON).with_next_run(NOON + timedelta(hours=1))
+PROGRESS = (
+    RunProgress().after_run(NOON).after_stored_run("default", "bill", NOON).with_next_run(NOON + timedelta(hours=1))
+)
 
 
 def test_successor_reads_what_the_leader_wrote():
-    assert Progress().learn(json.loads(json.dumps(PROGRESS.note())), NOON_MS) == PROGRESS
+    assert RunProgress().learn(json.loads(json.dumps(PROGRESS.note())), NOON_MS) == PROGRESS
 
 
 @pytest.mark.parametrize(
-    "note", [{}, Progress(NOON_MS - 1).note(), Progress(2 * NOON_MS).note(), {"submitted_ms": "1"}]
+    "note", [{}, RunProgress(NOON_MS - 1).note(), RunProgress(2 * NOON_MS).note(), {"submitted_ms": "1"}]
 )
 def test_record_that_is_empty_behind_or_far_ahead_is_ignored(note):
     assert PROGRESS.learn(note, NOON_MS) == PROGRESS
 
 
 def test_record_with_only_a_submitted_time_keeps_the_rest():
-    assert PROGRESS.learn({"submitted_ms": NOON_MS + 5}, NOON_MS) == Progress(
+    assert PROGRESS.learn({"submitted_ms": NOON_MS + 5}, NOON_MS) == RunProgress(
         NOON_MS + 5, PROGRESS.next_ms, PROGRESS.last_stored
     )
 
 
 @pytest.mark.parametrize("junk", ["soon", 1.5, {"a": 1}, [[1, 2], None, ["a", 2, 3]]])
 def test_malformed_fields_are_dropped(junk):
-    assert Progress().learn({"submitted_ms": 5, "next_ms": junk, "last_stored": junk}, NOON_MS) == Progress(5)
+    assert RunProgress().learn({"submitted_ms": 5, "next_ms": junk, "last_stored": junk}, NOON_MS) == RunProgress(5)
 
 
 def test_record_keeps_only_the_most_recent_job_stores():
-    progress = Progress()
+    progress = RunProgress()
     for alias in range(50):
         progress = progress.after_stored_run(str(alias), "bill", NOON)
     assert len(progress.last_stored) == MAX_JOB_STORES
