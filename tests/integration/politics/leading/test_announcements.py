@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import threading
 import time
 import uuid
@@ -158,6 +159,19 @@ def test_task_keeps_one_membership_across_its_terms(old_store, register, name):
         until(lambda: member.term and member.term.fence > first.fence)
         assert members(name) == [member]
         assert look(register, name).holder == first.holder
+
+
+def test_task_of_a_closed_loop_withdraws_its_announcement(old_store, register, name):
+    async def work():
+        loop.stop()
+        await asyncio.Event().wait()
+
+    loop = asyncio.new_event_loop()
+    asyncio.ensure_future(work_while_leading(name, work, store=old_store), loop=loop)  # noqa: RUF006
+    loop.run_forever()
+    loop.close()
+    ask_to_resign(register, name)
+    until(lambda: gc.collect() is not None and not members(name))
 
 
 def test_announce_must_be_a_bool(old_store, name):
