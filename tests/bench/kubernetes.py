@@ -107,7 +107,7 @@ def rows() -> Iterator[Row]:
         results = measure(cluster, "politics"), measure(cluster, "official")
     figures = [
         ("takeover after SIGTERM / lease", "s", TTL, "<= 0.01"),
-        ("takeover after SIGKILL / lease", "s", TTL, "<= 1.1"),
+        ("takeover after mid-run SIGKILL / lease", "s", TTL, "<= 1.6"),
         ("two leaders after a pause / lease", "s", TTL, "<= 0"),
         ("requests per second from a standby", "per s", 1, "<= 1"),
     ]

@@ -115,7 +115,7 @@ def rows() -> Iterator[Row]:
         "time to rebalance after SIGKILL / lease",
         f"{median:.2f} s (worst {worst:.2f} s)",
         f"{median / ttl:.2f}",
-        "<= 1.5",
+        "<= 2",  # including the half lease that a shard's job has to stop
     )
 
 
