@@ -14,8 +14,9 @@ Workers log a leadership claim every 20 ms, and every write to a file guarded by
 write is normal: the process stalled between its last check and the write.
 
 With `--minutes`, the store is a 10 ms round trip away, and each worker's process also has a `crowd` of threads that
-take strict and ordinary locks. `holds` checks that no lock has two holders, and that its fencing tokens increase. At
-the end, lock requests arrive at a fixed rate while the link to the store stalls, and their `backlog` must clear.
+take strict and ordinary locks. So does a process of the last release. `holds` checks that no lock has two holders, and
+that its fencing tokens increase. At the end, lock requests arrive at a fixed rate while the link to the store stalls,
+and their `backlog` must clear.
 
 Every server is killed, restarted, kept down, frozen and partitioned. memcached is also flushed and forced to evict. A
 quorum's leader must survive the restart, replacement, freeze, flush or partition of any one server, and the report
@@ -77,7 +78,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.hosts import backlog, holds, writes
-from tests.hosts.cluster import WORKER, Cluster
+from tests.hosts.cluster import RELEASED_CROWD, WORKER, Cluster
 from tests.hosts.faults import faults
 from tests.hosts.kinds import KINDS
 from tests.hosts.network import INSIDE, require
@@ -184,6 +185,7 @@ class Chaos:
         report.overlaps += holds.violations(held)
         report.errors += {event["traceback"] for event in events if event["event"] == "lock raised"}
         report.lock_figures["locks held"] = len(held)
+        report.lock_figures["of those, by the last release"] = sum(hold.who.startswith(RELEASED_CROWD) for hold in held)
         report.lock_figures["swaps in failed batches"] = sum(event["event"] == "batch failed" for event in events)
         report.lock_figures["leases freed for strict locks"] = sum(event["event"] == "lock opened" for event in events)
 
@@ -194,7 +196,7 @@ class Chaos:
 
         def have_all_locked() -> bool:
             hosts = {hold.who.split("/")[0] for hold in holds.read(path) if hold.since > since}
-            return hosts.issuperset(filter(self.cluster.alive, self.cluster.workers))
+            return hosts.issuperset([*filter(self.cluster.alive, self.cluster.workers), RELEASED_CROWD])
 
         until(have_all_locked, "a lock on every host")
 

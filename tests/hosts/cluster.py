@@ -17,6 +17,7 @@ from tests.hosts.kinds import Kind
 from tests.hosts.network import Network
 from tests.hosts.prefork import ForkServer, enter_namespace
 from tests.hosts.report import DRIFT, TTL
+from tests.released import PREVIOUS, packages_of
 from tests.support import warm
 from tests.support.harness import ROOT
 from tests.support.processes import read_proc
@@ -25,6 +26,8 @@ from tests.support.waiting import DEADLINE, until
 
 GROUP = "pork"
 WORKER = "tests.hosts.worker"
+RELEASED_CROWD = "last release"
+"""The name of the process that takes locks with the last release."""
 CLAIM_FRESH_SECONDS = 0.15
 """A worker counts as the leader for this many seconds after a claim. Leaders log a claim every 20 ms."""
 
@@ -68,15 +71,31 @@ class Cluster:
         self.fast_failover = bool(options.get("fast_failover"))
         self._names: dict[str, str] = {}
         self._started = 0
+        self._released_crowd: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> "Cluster":
         for server in self.servers:
             server.start()
         self.start(*self.workers)
         until(lambda: self.leader(), "a first leader")
+        if threads := self._options.get("lock_threads"):
+            self._start_released_crowd(threads)
         return self
 
+    def _start_released_crowd(self, threads: int) -> None:
+        """Let the last release compete for the locks. It shares the last host's network, and is never killed."""
+        command = [sys.executable, "-m", "tests.hosts.crowd", str(self.diary), RELEASED_CROWD, self.url, str(threads)]
+        self._released_crowd = subprocess.Popen(
+            command,
+            cwd=packages_of(PREVIOUS),  # which precedes PYTHONPATH
+            env=os.environ | {"PYTHONPATH": str(ROOT)},
+            preexec_fn=functools.partial(enter_namespace, self.workers[-1]),
+        )
+
     def __exit__(self, *_: object) -> None:
+        if self._released_crowd:
+            self._released_crowd.kill()
+            self._released_crowd.wait()
         self.stop_workers()
         for server in self.servers:
             server.stop()

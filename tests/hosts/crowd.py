@@ -1,12 +1,17 @@
 """Threads that take locks beside a chaos worker, as a web server's would. They log each lock to `holds`.
 
 Half of the exclusive locks have `strict_timeout`, and compete for the same names as the others.
+
+`python -m tests.hosts.crowd DIARY NAME STORE THREADS` runs a crowd without a worker. The last release must run it.
 """
 
+import logging
 import random
+import sys
 import threading
 import time
 import traceback
+from pathlib import Path
 
 from election import Lock, NotElected, ReadWriteLock, StoreUnavailable
 from election.batching import BatchFailed
@@ -96,3 +101,10 @@ class Crowd:
                 holds.append(self._path, hold._replace(until=until))
         finally:
             term.resign()
+
+
+if __name__ == "__main__":
+    path, name, store, threads = sys.argv[1:]
+    logging.disable()
+    Crowd(Diary(Path(path)), name, store).start(int(threads))
+    threading.Event().wait()

@@ -21,6 +21,7 @@ specialised worlds, and each one's module describes what it adds.
 - In one world, the requests of many threads are combined, and their batches fail, land in part or land late.
 - In one world, locks give up early. Their process remembers the wait, and a thread opens the lease, perhaps late.
 - In one world, jobs never check their term. Only that world gives them time to stop (rule 19).
+- In two worlds, locks send claims, which may land late. In one, terms are shorter than a millisecond.
 - In one world, memcached is replaced by an old, empty server.
 - In some worlds the record is corrupted, and an operator later runs `politics forget`. In one, the store is a file that
   is deleted.

@@ -1,0 +1,21 @@
+"""Claims and the pace of tokens in the simulation. `test_simulation.py` checks that the broken rules are caught."""
+
+import pytest
+
+from tests.simulation import claims, memcached_claims, token_pace
+from tests.simulation.runner import worlds
+
+
+@pytest.mark.parametrize(
+    "simulation", [claims.SIMULATIONS[0], memcached_claims.SIMULATIONS[1]], ids=lambda item: item[0]
+)
+def test_at_most_one_holder_when_locks_claim(simulation):
+    _name, kinds, make = simulation
+    done = list(worlds(10_000, kinds=kinds, make=make, seconds=30.0))
+    assert sum(world.empty_cells_claimed for world in done) > 0
+    assert sum(world.open_records_claimed for world in done) > 5
+
+
+def test_tokens_increase_when_a_busy_lease_is_lost():
+    done = list(worlds(5_000, kinds=token_pace.PACE_FAULTS, make=token_pace.PaceWorld, seconds=10.0))
+    assert sum(world.paced_takeovers for world in done) > 50
