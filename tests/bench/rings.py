@@ -20,7 +20,7 @@ from tests.bench import sized
 from tests.bench._cores import layouts, pinned
 
 ROUNDS, ROUND = sized((15, 100), (2, 3))
-HOST, KEY = "127.0.0.1", "k" * 64
+HOST = "127.0.0.1"
 
 ECHO = f"""
 import socket
@@ -42,14 +42,16 @@ import threading
 from discovery.remote import Server
 class Echo:
     def echo(self, value): return value
-print(*(Server("{HOST}", shared_key=key).serve(Echo()) for key in ("", "{KEY}")), flush=True)
+print(Server("{HOST}").serve(Echo()), flush=True)
 threading.Event().wait()
 """
 PYRO = f"""
+import time
 from Pyro5.api import Daemon, expose
 @expose
 class Echo:
     def echo(self, value): return value
+    def cpu_time(self): return time.process_time()
 daemon = Daemon(host="{HOST}")
 print(daemon.register(Echo()), flush=True)
 daemon.requestLoop()
@@ -101,15 +103,12 @@ def _rows(where: str, move: Callable[[], None]) -> Iterator[Row]:
         echo, calls, port, pyro = child(ECHO), child(CALLS), child(RING), _pyro(stack)
         rinda = stack.enter_context(_child("ruby", "-e", RINDA)) if _has_rinda() else ""
         move()
-        plain_address, keyed_address = calls.split()
-        ours = stack.enter_context(Client(shared_key="")).proxy(plain_address)
-        keyed = stack.enter_context(Client(shared_key=KEY)).proxy(keyed_address)
         client = stack.enter_context(Client())
+        ours = client.proxy(calls)
         ring = RingFinger([HOST], int(port), client=client).lookup_ring_any()
-        raw, call, keyed_call, write, take, write_all, take_all, alone = _alternately(
+        raw, call, write, take, write_all, take_all, alone = _alternately(
             stack.enter_context(_raw_trip(echo)),
             lambda n: ours.echo(("job", n, "text")),
-            lambda n: keyed.echo(("job", n, "text")),
             lambda n: ring.write(("job", n, "text")),
             lambda n: ring.take(("job", n, None)),
             lambda n: None if n else ring.write_all([("batch", each, "text") for each in range(ROUND)]),
@@ -124,14 +123,11 @@ def _rows(where: str, move: Callable[[], None]) -> Iterator[Row]:
         ("remote take, confirmed", take),
     ):
         yield f"{where}: {what} / raw round trip", _shown(seconds), f"{seconds / raw:.2f}", ""
-    for what, mine, aim in (
-        ("call by reference / the same with Pyro5", call, "<= 0.7"),
-        ("call with a shared key / Pyro5's without authentication", keyed_call, "<= 1"),
-    ):
-        if pyro:
-            yield f"{where}: {what}", f"{_shown(mine)}, {_shown(alone)}", f"{mine / alone:.2f}", aim
-        else:
-            yield f"{where}: {what}", "missing: Pyro5 is not installed", "", aim
+    what = f"{where}: call by reference / the same with Pyro5, which signs nothing"
+    if pyro:
+        yield what, f"{_shown(call)}, {_shown(alone)}", f"{call / alone:.2f}", "<= 0.7"
+    else:
+        yield what, "missing: Pyro5 is not installed", "", "<= 0.7"
     for index, what, mine, aim in (
         (0, "Rinda's write / ours", write, ">= 1.5"),
         (1, "Rinda's take / ours", take, ">= 1.5"),
