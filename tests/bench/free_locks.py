@@ -21,7 +21,14 @@ SECONDS = sized(3, 0)
 TTL_SECONDS = 10
 ROUND_TRIPS_MS = sized((0, 2, 30), (2,))
 CALLERS = sized([(1, "thread"), (32, "threads"), (100, "tasks")], [(5, "threads"), (5, "tasks")])
-AIMS = {("redis", 32, 0): ">= 0.4", ("redis", 32, 2): ">= 0.33", ("redis", 32, 30): ">= 0.2"}
+AIMS = {
+    ("redis", 1, 0): ">= 0.5",
+    ("redis", 1, 2): ">= 0.9",
+    ("redis", 1, 30): ">= 0.9",
+    ("redis", 32, 0): ">= 0.5",
+    ("redis", 32, 2): ">= 0.8",
+    ("redis", 32, 30): ">= 0.8",
+}
 
 Server = RedisServer | Memcached | PostgreSQLServer
 

@@ -149,3 +149,24 @@ def test_doctor_suggests_the_option_where_it_helps(policy, evicted, is_declared,
     assert finding.level is level
     assert (policy or "hidden") in finding.text
     assert ("evictions=volatile" in finding.remedy) == suggests_option
+
+
+@pytest.mark.parametrize(
+    ("version", "pending", "blocked", "may_be_flushing"),
+    [
+        ("8.0.1", 9, 1, True),
+        ("7.4.0", 9, 1, True),
+        ("7.2.4", 9, 1, False),
+        ("8.0.1", 0, 1, False),
+        ("8.0.1", 9, 0, False),
+    ],
+)
+def test_flush_may_be_uncounted_while_memory_is_freed(version, pending, blocked, may_be_flushing) -> None:
+    state = parse_state(info(redis_version=version, lazyfree_pending_objects=pending, blocked_clients=blocked), 0)
+    assert state.may_be_flushing == may_be_flushing
+    assert bool(state.loss_fields) != may_be_flushing
+
+
+def test_claim_watches_the_lazy_frees_only_where_flushes_are_counted_late() -> None:
+    assert b"lazyfreed_objects: 5\n" in parse_state(info(redis_version="8.0.1", lazyfreed_objects=5), 0).loss_fields
+    assert b"lazyfree" not in parse_state(info(redis_version="7.0.15", lazyfreed_objects=5), 0).loss_fields
