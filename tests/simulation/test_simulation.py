@@ -61,7 +61,7 @@ def test_at_most_one_leader_when_records_are_corrupted_and_forgotten() -> None:
 
 def test_at_most_one_leader_when_free_records_are_removed() -> None:
     """The store does not report such a removal as data loss."""
-    done = list(worlds(10_000, first=1, kinds=REMOVAL_FAULTS, seconds=WORLD_SECONDS))
+    done = list(worlds(20_000, first=1, kinds=REMOVAL_FAULTS, seconds=WORLD_SECONDS))
     assert sum(world.removed for world in done) > 5, "too few removed records"
     assert sum(world.terms for world in done) > 10, "too few elections"
 
