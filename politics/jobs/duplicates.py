@@ -19,7 +19,10 @@ def check_duplicate(queue: str, key: str, data: str, when: When, holder: Enqueue
     if caller is not None and (caller.id, caller.key) == (holder.id, key):
         problem = "is the caller itself. Call job.free_key() first, or current_job().free_key() in a task"
     elif not _is_same_data(data, holder.data):
-        problem = "has another task or other data. Give each call its own key, or cancel that job first"
+        problem = (
+            "has another task or other data (f(1) and f(x=1) differ). "
+            "Give each call its own key, or cancel that job first"
+        )
     elif not _is_due_as_asked(when, holder):
         problem = "is due at another time. To move it, cancel it first. To accept an earlier job, pass a timedelta"
     else:

@@ -180,6 +180,12 @@ def test_retry_by_id_or_by_queue(url: str, letters: Queue) -> None:
     assert jobs(url, "retry").status == 2
 
 
+def test_retry_of_a_queue_says_that_it_left_a_canceled_job(url: str, letters: Queue) -> None:
+    assert jobs(url, "cancel", letters.put("Ann")).status == 0
+    assert "canceled" in jobs(url, "retry", "--dead", "letters").err
+    assert letters.size() == 0
+
+
 def test_retry_takes_several_queues(url: str, letters: Queue) -> None:
     with Queue(url, "bills", retries=0) as bills:
         for queue in (letters, bills):

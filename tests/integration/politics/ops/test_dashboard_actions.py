@@ -20,7 +20,7 @@ from politics.ops.dashboard.server import serving
 from politics.ops.dashboard.sources import MAX_DEAD_LETTERS
 from politics.ops.dashboard.timeline import History
 from tests.support.dashboard import NARROW, NO_DISCOVERY, TOKEN, confirm, dashboard, group_of, queue, serve_rows
-from tests.support.overview import row, run
+from tests.support.overview import idle_job, row, run
 from tests.support.processes import running
 from tests.support.waiting import DEADLINE, until
 
@@ -212,6 +212,13 @@ def test_buttons_of_a_queue_fit_a_phone(visit):
         for button in buttons.all():
             box = button.bounding_box()
             assert 0 <= box["x"] <= NARROW["width"] - box["width"]
+
+
+def test_page_without_its_server_does_not_count_down_to_a_run(visit):
+    with serve_rows(idle_job("bill", time.time())) as url:
+        next_run = group_of(visit(url), "bill").locator(".next")
+        expect(next_run).to_contain_text("in 2 h")
+    expect(next_run).to_have_text("")
 
 
 def test_failing_worker_names_the_host_where_it_failed(visit):

@@ -127,6 +127,12 @@ def test_named_group_needs_a_leader_and_a_healthy_job(found: Sample, after: floa
     assert check(found, after=after)[1].startswith(text)
 
 
+def test_only_a_released_lock_is_pointed_to_ran_within() -> None:
+    assert "--ran-within" in check(row(**FREE | LOCK), after=60)[1]
+    assert "--ran-within" not in check(row(**DEAD | LOCK), after=60)[1]
+    assert "--ran-within" not in check(row(**FREE), after=60)[1]
+
+
 @pytest.mark.parametrize("what", ["iteration", "tick"])
 def test_late_job_escalates_from_warning_to_critical(what: str) -> None:
     """There is a grace period for clock skew, and a paused group is never late."""
