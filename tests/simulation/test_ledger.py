@@ -95,7 +95,17 @@ def test_failing_backfill_makes_way_for_the_next_tick():
             Job("schedule"),
             [Step("pause", 2, "in a run"), Step("crash", 2, seed=LEADER), Step("resume", 2)],
         ),
-        (Excuse.CANCEL_LOST, Job("schedule"), [CRASH_IN_A_RUN, Step("cancel", 1), Step("eviction", 2)]),
+        (
+            Excuse.CANCEL_LOST,
+            Job("scheduler", on_error="retry"),
+            [
+                Step("backfill", 8.11, seed=736),
+                Step("break_job", 2.97),
+                Step("crash", 3.15, "before a run", 836),
+                Step("cancel", 9.49),
+                Step("long_outage", 2.15, "in a run", 741),
+            ],
+        ),
         (Excuse.TRIGGER_MERGED, Job("sticky"), [Step("crash", 4, "before a run", LEADER), Step("trigger", 1)]),
         (Excuse.SKIPPED_IN_DOUBT, Job("interval", "skip"), [Step("short_outage", 0.5, "before a run")]),
     ],
