@@ -104,6 +104,7 @@ def test_recipe(framework: str, store: str, tmp_path: Path, monkeypatch: pytest.
         assert samples["politics_last_slot_done_timestamp_seconds"] > 0
         alerted_on = set(re.findall(r"politics_\w+", (ROOT / "deploy/alerts.yaml").read_text()))
         alerted_on.remove("politics_problem")  # a healthy group has none
+        alerted_on.remove("politics_job_worker_ready")  # only `politics work` has it
         until(lambda: alerted_on <= {*re.findall(r"^(\w+){", until(lambda: get(port, "/metrics")).text, re.MULTILINE)})
 
         with running(sys.executable, "-m", "politics", "trigger", JOB):
