@@ -1,5 +1,5 @@
-# Three pods that elect a leader through a Kubernetes Lease. If its node dies, another takes over within one lease, long
-# before Kubernetes replaces the pod. Build the image from deploy/Containerfile.
+# Three pods that elect a leader through a Kubernetes Lease. If its node dies, another takes over within about 15 s,
+# long before Kubernetes replaces the pod. Build the image from deploy/Containerfile.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

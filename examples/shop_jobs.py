@@ -5,8 +5,8 @@
     politics run examples/shop_jobs.py:jobs  # the same, under systemd
 
 Start it twice without arguments to watch two processes share the jobs. If you kill one during `drain`, the other reruns
-that tick within one lease, with `term.takeover` set. For the first minute of a new store, the history is unknown, so
-`term.takeover` is set for every tick.
+that tick within one and a half leases, with `term.takeover` set. For the first minute of a new store, the history is
+unknown, so `term.takeover` is set for every tick.
 
 1. A job receives its tick, so a bill gets the right date however late it is written.
 2. A long job watches `term.lost` and stops when it is set. An async job is cancelled.

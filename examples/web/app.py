@@ -5,7 +5,7 @@
     gunicorn --chdir examples/web app:app --workers 4 --worker-class asgi
 
 Any worker can answer http://127.0.0.1:8000/, but the task runs in only one. Kill that one (`kill -9 PID`), and another
-takes over within one lease.
+takes over within one and a half leases.
 
 Requires fastapi, and uvicorn or gunicorn.
 """
