@@ -1,17 +1,18 @@
-"""`write_metadata`: records a result in a lease, and outlasts a short outage of the store."""
+"""Records a result in a lease, even through a short outage of the store, and marks a shutdown there."""
 
 import contextlib
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from tenacity import RetryCallState, retry_if_exception_type
 
 from election import LeadershipLost, LeaseTerm, StoreUnavailable
 from election.clock import Clock
-from election.errors import BadRecord
+from election.errors import BadPolicy, BadRecord
 from election.retries import LogThrottle, retrying
-from election.term import Note
+from election.term import Note, extend_note
 from politics.runtime.loggers import guarded_logger
+from politics.runtime.shutdown_mark import SHUTDOWN
 
 log = guarded_logger("politics")
 
@@ -74,3 +75,11 @@ def write_metadata(
             log.info("%s: recorded %s", lease.name, label)
         return True
     return False
+
+
+def mark_shutdown(leases: Iterable[LeaseTerm]) -> None:
+    """Write the `SHUTDOWN` mark to each lease. If the store is down, give up, so that the exit is not held up."""
+    with contextlib.suppress(StoreUnavailable):
+        for lease in leases:
+            with contextlib.suppress(BadPolicy, BadRecord):
+                extend_note(lease, {SHUTDOWN: lease.fence})

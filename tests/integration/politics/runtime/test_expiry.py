@@ -10,6 +10,7 @@ from election import open_register
 from election.cell import read_record
 from election.record import State
 from tests.support.applications import Applications
+from tests.support.commands import politics
 from tests.support.waiting import DEADLINE, STEADY_TTL, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="child processes are found through /proc")
@@ -150,6 +151,20 @@ def test_lease_is_left_to_expire_if_the_jobs_commands_outlive_the_process(apps, 
     assert app.wait(DEADLINE) == 124
     with closing(open_register(old_store)) as store:
         assert read_record(store, "job")[0].state is State.HELD
+
+
+@pytest.mark.parametrize("job", ["beside_a_command", pytest.param("in_a_pool", marks=pytest.mark.nightly)])
+def test_shutdown_that_leaves_the_lease_to_expire_is_not_a_crash(apps, old_store, job):
+    app = start(apps, job, "pass", "-m", "politics", "run")
+    app.terminate()
+    assert app.wait(DEADLINE) == 124
+    apps.start("-m", "politics", "run", "app.py")
+    apps.wait_for("notes", "started", count=2)
+    with closing(open_register(old_store)) as store:
+        note = read_record(store, "job")[0].note
+    assert note["interruptions"] == 1
+    assert "crashes" not in note
+    assert "crashed" not in politics("status", "job", "--store", old_store).out
 
 
 def test_thread_pool_of_an_abandoned_job_does_not_keep_the_process_alive(apps):
