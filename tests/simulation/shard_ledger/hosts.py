@@ -58,6 +58,7 @@ class Mailer(ShardWorker):
         self.hosts.write(self, "assigned", shard)
         self.hosts.wait(0, self.hosts.hook_seconds)
         if self.hosts.fails():
+            self.hosts.write(self, "failed to set up", shard)
             raise ConnectionError("the cache is busy")
 
     def perform(self, shard: int, term: Term) -> None:

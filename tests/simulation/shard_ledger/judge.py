@@ -12,8 +12,9 @@ class Line:
     Args:
         at: seconds since the start.
         process: the number of a process. A replacement has a new one.
-        what: "assigned" and "revoked" from the hooks, "began" and "failed" from `perform`, or "killed" from the test.
-            The test also writes "still drains", once the others have had time to take a stopping process's shards.
+        what: "assigned", "failed to set up" and "revoked" from the hooks, "began" and "failed" from `perform`, or
+            "killed" from the test. The test also writes "still drains", once the others have had time to take a
+            stopping process's shards.
         shard: None for the test's lines.
         takeover: the `term.takeover` that `perform` began with.
     """
@@ -63,14 +64,19 @@ class _Shard:
     owner: int | None = None
     call: Line | None = None
     """The line with which the running call of `perform` began."""
+    has_hook_failed: bool = False
+    """Whether the last call of `on_assigned` has raised."""
     needs_takeover: bool = False
     allows_takeover: bool = True
     """True at first, because a new store may be unable to rule out an earlier owner."""
 
     def objection(self, line: Line) -> str | None:
         """Return why `line` must not come next, if it must not."""
-        if line.what == "assigned" and self.owner is not None:
+        is_retry = self.has_hook_failed and line.process == self.owner
+        if line.what == "assigned" and self.owner is not None and not is_retry:
             return f"process {self.owner} had the shard"
+        if line.what == "began" and self.has_hook_failed:
+            return "its hook had failed"
         if line.what == "began" and self.needs_takeover and not line.takeover:
             return "an owner had died since the last call"
         if line.what == "began" and line.takeover and not self.allows_takeover:
@@ -83,6 +89,9 @@ class _Shard:
         match line.what:
             case "assigned":
                 self.owner = line.process
+                self.has_hook_failed = False
+            case "failed to set up":
+                self.has_hook_failed = True
             case "began":
                 self.call = line
                 self.needs_takeover = self.allows_takeover = False
