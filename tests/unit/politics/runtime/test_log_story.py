@@ -5,9 +5,14 @@ import os
 
 import pytest
 
+from election.clock import SystemClock
+from election.testing import FaultyStore
 from politics import Scheduler, ShardWorker, TokenWorker
+from politics.leading import LeaderLoop
+from politics.runtime.life_cycle import stop_life_cycles
 from tests.support.minutely_job import ALL_KINDS
 from tests.support.minutely_job import start as start
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -65,3 +70,14 @@ def test_dead_member_is_reported_once_for_all_its_shards(two_workers, fake_clock
     fake_clock.advance(30)
     assert len(second.owned) == 6
     assert len(takeover_warnings(caplog)) == 1
+
+
+def test_failed_release_is_not_logged_as_a_release(caplog):
+    link = FaultyStore(SystemClock()).link()
+    loop = LeaderLoop("relay", lambda _term: setattr(link, "cut", True), store=link, lease_ttl=2).begin()
+    try:
+        ended = until(lambda: [line for line in caplog.messages if "relay: leadership ended" in line], "the term's end")
+    finally:
+        stop_life_cycles([loop], "the test ends")
+    assert "could not release" in caplog.text
+    assert "released" not in ended[0]

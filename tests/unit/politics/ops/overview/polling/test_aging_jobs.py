@@ -293,7 +293,7 @@ def test_ran_within_does_not_claim_to_have_checked_the_workers(shop, monkeypatch
     checked = shop.command("status", "--check", "shop", "--ran-within", "1h")
     assert checked.status == 0
     assert "replaces" in checked.out
-    assert "live workers" not in checked.out
+    assert "Not checked" in checked.out
 
 
 def test_wait_after_forget_has_no_figure(shop):
