@@ -17,5 +17,5 @@ def test_prefix_survives_pickling_and_is_announced():
 
 @pytest.mark.parametrize("prefix", ["", "$ENV", "a/b", "x" * 33])
 def test_invalid_prefix_is_rejected(prefix):
-    with pytest.raises(BadStoreURL, match="prefix must"):
+    with pytest.raises(BadStoreURL, match="prefix must" if prefix else "prefix= is empty"):
         open_register(f"memory://?prefix={prefix}")

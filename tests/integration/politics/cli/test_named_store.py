@@ -15,7 +15,7 @@ from politics.integrations.asgi import leading
 from politics.leading import WhileLeading, lead, work_while_leading
 from politics.ops.dashboard.actions import Actions
 from tests.support.commands import politics
-from tests.support.processes import running
+from tests.support.processes import ROOT, run, running
 from tests.support.waiting import until
 
 NOTICE = "no store is configured"
@@ -200,4 +200,5 @@ def test_history_asks_for_the_workers_store_instead_of_a_worker() -> None:
 
 
 def test_status_without_workers_points_to_services() -> None:
-    assert "`politics services`" in politics("status").out
+    isolated = ("sh", str(ROOT / "tests/tools/isolated.sh"))  # other tests announce their workers
+    assert "`politics services`" in run(*isolated, sys.executable, "-m", "politics", "status")
