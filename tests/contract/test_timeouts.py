@@ -21,7 +21,7 @@ import requests
 
 from discovery import Client, Registry, RingFinger
 from discovery.errors import ConnectionLost, LoanLost, RequestExpired, RingNotFound, ServiceNotFound
-from discovery.http import Adapter, AsyncTransport, Transport
+from discovery.http import AsyncTransport, ServiceSession, Transport
 from discovery.remote import address_of, within
 from discovery.rings import Registration, find, services
 from election import Candidate, Lock, NotElected, ReadWriteLock, Semaphore, StoreUnavailable
@@ -263,8 +263,7 @@ def test_searches_in_a_silent_ring(peer, stack, app):
         template = (None, "Missing", None, None)
         transport = stack.enter_context(Transport(registry, lookup_timeout=TIMEOUT))
         async_transport = AsyncTransport(registry, lookup_timeout=TIMEOUT)
-        session = stack.enter_context(requests.Session())
-        session.mount("distributed://", Adapter(registry, lookup_timeout=TIMEOUT))
+        session = stack.enter_context(ServiceSession(registry, lookup_timeout=TIMEOUT))
         request = httpx.Request("GET", url)
         return lookup_rows(registry, app) | {
             "alookup": Row(in_event_loop(registry.alookup, url, timeout=TIMEOUT), ServiceNotFound),

@@ -201,4 +201,4 @@ def test_history_asks_for_the_workers_store_instead_of_a_worker() -> None:
 
 def test_status_without_workers_points_to_services() -> None:
     isolated = ("sh", str(ROOT / "tests/tools/isolated.sh"))  # other tests announce their workers
-    assert "`politics services`" in run(*isolated, sys.executable, "-m", "politics", "status")
+    assert "`politics services`" in run(*isolated, sys.executable, "-m", "politics", "status", cwd=ROOT)
