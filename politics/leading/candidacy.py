@@ -58,7 +58,7 @@ class Candidacy:
         self._candidate: Candidate | None = None
         self._observe: Observe | None = None
         self.is_long_running = False
-        """Whether the lease should have a leader at all times, unlike that of a `lead` block or a feed."""
+        """Whether the lease should have a leader at all times, unlike the lease of a `lead` block or a feed."""
         self.announces = False
         self.reserves_time_to_stop = False
         """Whether challengers wait half a lease longer, because the work is stopped only once the lease has expired."""
