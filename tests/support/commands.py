@@ -7,6 +7,7 @@ import re
 import sys
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import patch
 
 from politics.cli import main
 
@@ -32,7 +33,8 @@ def politics(*words: object, cwd: Path | None = None, **environment: str) -> Res
     os.environ.update({"COLUMNS": "300"} | environment)
     try:
         os.chdir(cwd or folder)
-        with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+        # After status 124, the command would end this process five seconds later, during another test.
+        with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err), patch("politics.cli._force_exit"):
             status = _status()
     finally:
         sys.argv, sys.path[:] = argv, path
