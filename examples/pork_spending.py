@@ -17,6 +17,7 @@ import os
 import random
 import time
 from pathlib import Path
+from typing import cast
 
 from politics import Term, TokenWorker
 
@@ -66,7 +67,7 @@ class PorkSpendingTokenWorker(TokenWorker):
             if amount is None:
                 break
             print(f"PID ({os.getpid()}) just spent: ${amount}", flush=True)
-            term.lost.wait(self.iteration_length / 10)
+            term.lost.wait(cast(float, self.iteration_length) / 10)
 
 
 def main() -> None:
