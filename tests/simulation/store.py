@@ -107,8 +107,18 @@ class Link(Register):
         self._connect()
         if expected and not self.world.comparable(expected[0], self.tag):
             return None
-        got = self._request(lambda store: store.swap(name, data, expected[1] if expected else None))
+        checked = self.incarnation
+        got = self._request(lambda store: self._apply(store, Swap(name, data, expected), checked))
         return (self.tag, got) if got else None
+
+    def _apply(self, store: Store, swap: Swap, checked: int) -> int | None:
+        """Apply a swap whose version was `checked` against that incarnation. `_request` may have reconnected since."""
+        if swap.expected is None:
+            return store.swap(swap.name, swap.data, None)
+        tag, version = swap.expected
+        if store.incarnation != checked and not self.world.comparable(tag, self.tag):
+            return None
+        return store.swap(swap.name, swap.data, version)
 
     def version(self, name: str) -> tuple[Tag, int] | None:
         self.world.version_polls += 1
@@ -123,12 +133,13 @@ class Link(Register):
         self._connect()
         known = [s.expected is None or self.world.comparable(s.expected[0], self.tag) for s in swaps]
         sent = [swap for swap, comparable in zip(swaps, known, strict=True) if comparable]
+        checked = self.incarnation
         self.world.batches += len(sent) > 1
         cut = len(sent) if self.world.rng.random() < 0.8 else self.world.rng.randrange(len(sent) + 1)
 
         def work(store: Store) -> list[int | None]:
             lands = len(sent) if cut % 2 else cut  # the remaining swaps are lost, or only their responses
-            return [store.swap(s.name, s.data, s.expected and s.expected[1]) for s in sent[:lands]][:cut]
+            return [self._apply(store, swap, checked) for swap in sent[:lands]][:cut]
 
         try:
             responses = list(self._request(work)) if sent else []
