@@ -63,7 +63,8 @@ def check_flood() -> None:
             beacon.announce(
                 "service", {"app": "flood", "name": f"n{number}", "url": "remote://192.0.2.1:1/x", "n": "0"}
             )
-        until(lambda: len(other.services(("flood", None, None, None))) > FLOOD_SIZE * 0.65)
+        until(lambda: len(other.providers()) > FLOOD_SIZE * 0.65)
+        assert other.services(("flood", None, None, None)) == []
         assert other.lookup(url, timeout=0) == "http://192.0.2.1"
         until(lambda: guarded.refused > FLOOD_SIZE * 0.65)
         assert guarded.services() == []

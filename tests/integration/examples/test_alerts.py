@@ -120,7 +120,8 @@ def fired(prometheus: Prometheus) -> set[tuple[str, str]]:
 
 @pytest.mark.real_time(reason="Prometheus's timers are shortened: six seconds of failed scrapes fire an alert")
 def test_each_fault_fires_its_alert_and_a_rolling_deployment_fires_none(tmp_path: Path, memcached: Memcached) -> None:
-    others = {"PoliticsNoWorker", "PoliticsGroupLabelClash", "PoliticsSourceBroken"}  # test_on_call.py causes these
+    # test_on_call.py causes these.
+    others = {"PoliticsNoWorker", "PoliticsNoJobWorker", "PoliticsGroupLabelClash", "PoliticsSourceBroken"}
     assert {name for name, _ in EXPECTED} | others == {*re.findall(r"alert: (\w+)", RULES)}
     store = f"{memcached.url}?prefix=alerts&timeout=5"
     ports = [free_port() for _ in range(6)]

@@ -110,6 +110,7 @@ def politics(*words: str, folder: Path, **env: str) -> tuple[int, str]:
     """Run a command on simulated Windows. Return its exit status, and its output as one line."""
     # No interface has this address, so the doctor cannot discover the workers of other tests.
     alone = {"POLITICS_STORE": f"sqlite:///{folder}/leases.db", "POLITICS_INTERFACES": "127.0.0.9", "COLUMNS": "200"}
+    alone["POLITICS_SHARED_KEY"] = "k" * 32  # only real Windows can say where the default key is
     with running(sys.executable, "-m", "politics", *words, env=elsewhere("win32") | alone | env) as command:
         status, output = command.result(2 * DEADLINE)
     return status, " ".join(output.split())
