@@ -40,7 +40,9 @@ class Canceler:
         self._requests_at_loss = self._task.cancelling()
 
     def cancel(self, reason: str) -> None:
-        """Cancel the task. Call `note_loss` first."""
+        """Cancel the task. Call `note_loss` first. However often we cancel, the task counts only one request."""
+        if self._has_canceled:
+            self._task.uncancel()
         self._has_canceled = True
         message = _LossMessage(reason)
         message.sender = self

@@ -73,30 +73,25 @@ def test_shutdown_ends_a_job_that_catches_its_cancellation(
     assert ("cannot close" in caplog.text) == bool(error)
 
 
-def test_shutdown_is_remembered_if_the_lease_is_lost_during_the_clean_up(old_store: str) -> None:
+def test_handover_request_does_not_interrupt_the_clean_up_of_a_shutdown(old_store: str) -> None:
     app = Application()
-
-    async def flush() -> None:
-        try:
-            with contextlib.closing(open_register(old_store)) as register:
-                ask_to_resign(register, "billing")
-            await asyncio.Event().wait()
-        finally:
-            await asyncio.sleep(0.01)  # after this, the error no longer shows that a shutdown came first
-            app.story.append("interrupted")
 
     async def work(term: AsyncTerm) -> None:
         try:
             await app.work(term)
         finally:
-            await flush()
+            with contextlib.closing(open_register(old_store)) as register:
+                ask_to_resign(register, "billing")
+            await term.wait_lost()
+            await asyncio.sleep(0.05)
+            app.story.append("flushed")
 
     async def main() -> None:
         async with asyncio.timeout(SOON):
             await app.serve(leading("billing", work, announce=False, store=old_store, lease_ttl=STEADY_TTL), "works")
 
     run(old_store, main)
-    assert app.story == ["works", "cleaned up", "interrupted"]
+    assert app.story == ["works", "cleaned up", "flushed"]
 
 
 def test_lifespans_can_be_nested_and_reentered(old_store: str) -> None:
