@@ -1,6 +1,8 @@
 """Decides whether a keyed call is a duplicate: whether the job that has its key will do what the call asks."""
 
+from collections.abc import Callable
 from datetime import datetime
+from typing import Any
 
 from politics.jobs.errors import KeyTaken
 from politics.jobs.job import running_job
@@ -12,17 +14,17 @@ SAME_TIME_SECONDS = 0.001
 DELAY_TOLERANCE_SECONDS = 1.0
 """A job may be due this much after a call's delay ends. Concurrent calls read the clock in no fixed order."""
 
+Normalize = Callable[[Any], Any]
+"""Converts decoded job data to a form in which all spellings of one call are equal."""
 
-def check_duplicate(queue: str, key: str, data: str, when: When, holder: Enqueued) -> None:
+
+def check_duplicate(queue: str, key: str, data: str, when: When, holder: Enqueued, normalize: Normalize | None) -> None:
     """Raise `KeyTaken` unless `holder`, the job that has `key`, will process `data` at the time `when`."""
     caller = running_job.get(None)
     if caller is not None and (caller.id, caller.key) == (holder.id, key):
         problem = "is the caller itself. Call job.free_key() first, or current_job().free_key() in a task"
-    elif not _is_same_data(data, holder.data):
-        problem = (
-            "has another task or other data (f(1) and f(x=1) differ). "
-            "Give each call its own key, or cancel that job first"
-        )
+    elif not _is_same_data(data, holder.data, normalize):
+        problem = "has another task or other data. Give each call its own key, or cancel that job first"
     elif not _is_due_as_asked(when, holder):
         problem = "is due at another time. To move it, cancel it first. To accept an earlier job, pass a timedelta"
     else:
@@ -31,9 +33,13 @@ def check_duplicate(queue: str, key: str, data: str, when: When, holder: Enqueue
     raise KeyTaken(message, holder.id)
 
 
-def _is_same_data(one: str, other: str) -> bool:
+def _is_same_data(one: str, other: str, normalize: Normalize | None) -> bool:
     """Compare encoded job data, ignoring the order of dictionary keys and keyword arguments."""
-    return one == other or to_display_json(one) == to_display_json(other)
+    if one == other:
+        return True
+    first = to_display_json(one)
+    second = to_display_json(other)
+    return first == second or (normalize is not None and normalize(first) == normalize(second))
 
 
 def _is_due_as_asked(when: When, job: Enqueued) -> bool:

@@ -105,6 +105,29 @@ class RegisteredTask:
         except RecursionError as error:
             raise BadJob(f"The arguments of {self.name} are nested too deeply") from error
 
+    def with_named_arguments(self, data: Any) -> Any:
+        """Return job data in which `f(1)` equals `f(x=1)`, or `data` itself if it is no valid call of this task.
+
+        The result is only for comparing. An argument that equals its default is left out.
+        """
+        if not isinstance(data, dict) or data.get("task") != self.name:
+            return data
+        call = {**CALL_DEFAULTS, **data}
+        try:
+            if isinstance(self.work, type):
+                bound = _signature(self._method(call.get("method"))).bind(None, *call["args"], **call["kwargs"])
+            else:
+                bound = _signature(self.work).bind(*call["args"], **call["kwargs"])
+        except (TypeError, BadJob):
+            return data
+        named = {}
+        for name, value in bound.arguments.items():
+            default = bound.signature.parameters[name].default
+            is_default = type(value) is type(default) and value == default
+            if not is_default:
+                named[name] = value
+        return {**call, "args": [], "kwargs": named}
+
     def _classes(self, method: str | None) -> Mapping[str, type]:
         """Return the classes whose instances are allowed as arguments."""
         if isinstance(self.work, type):
