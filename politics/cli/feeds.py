@@ -18,14 +18,20 @@ from politics.sharing.feeds.state import RETRY_REQUEST_KEY
 
 FeedArgument = Annotated[str, typer.Argument(metavar="FEED", help="The name of the feed.")]
 
+STATE_LABELS = {
+    AttemptState.RETRYING: "retrying",
+    AttemptState.DEAD_LETTERED: "dead",
+    AttemptState.REQUEUED: "requeued",
+}
+
 
 def list_(
     feed: FeedArgument, store: StoreOption = None, servers: ServersOption = None, as_json: JsonOption = False
 ) -> None:
     """List the failed items of FEED.
 
-    An item's state is `tried` (waiting for a retry), `aside` (dead-lettered after too many failures) or `again`
-    (dead-lettered, then requeued). Use `politics status FEED` to see the feed's progress.
+    An item's state is `retrying`, `dead` (dead-lettered after too many failures) or `requeued` (dead, then retried).
+    `--json` calls them `tried`, `aside` and `again`. Use `politics status FEED` to see the feed's progress.
 
     Example: politics feeds list letters
     """
@@ -37,7 +43,9 @@ def list_(
         out.print(json.dumps([{key: item.encode()[key] for key in keys} for item in found]))
         return
     header = ("item", "state", "attempts", "worker", "error")
-    rows = [(str(item.number), str(item.state), str(item.attempts), item.who or "-", item.error) for item in found]
+    rows = [
+        (str(item.number), STATE_LABELS[item.state], str(item.attempts), item.who or "-", item.error) for item in found
+    ]
     if rows:
         for line in aligned([header, *rows]):
             out.print(line)

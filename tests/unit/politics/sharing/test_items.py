@@ -1,12 +1,14 @@
 """When a loop over a feed counts an item as done, and how it ends."""
 
 import contextlib
+import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
-from election import StoreUnavailable
+from election import BadPolicy, StoreUnavailable
 from election.stores.memory import MemoryRegister
 from politics import FeedIncomplete, feed, items
 from politics.sharing.feeds import items as items_module
@@ -126,3 +128,28 @@ def test_loop_that_cannot_read_the_record_learns_of_dead_letters_from_the_feeder
 
     with feed("numbers", [1], attempts=1, store=store) as batch, pytest.raises(FeedIncomplete, match="1 dead letter"):
         cut_off_loop(items(batch) if is_local else items("numbers", store=store))
+
+
+def finish(store, source):
+    with feed("orders", source, store=store) as batch:
+        return drained(items(batch))
+
+
+@pytest.mark.parametrize("first", ["abc", ""])
+@pytest.mark.parametrize("source", [[*"wxyz"], lambda: [*"wxyz"]], ids=["list", "function"])
+def test_new_batch_under_the_name_of_a_finished_feed_is_refused(store, first, source):
+    assert finish(store, [*first]) == [*first]
+    with pytest.raises(BadPolicy, match="own name"):
+        finish(store, source)
+    with feed("orders", source, store=store) as batch, pytest.raises(BadPolicy, match="own name"):
+        batch.wait()
+
+
+@pytest.mark.parametrize(
+    "source",
+    [[*"abc"], [*"b"], [], [*"ABC"], [*"abcd"], lambda: [*Path("deleted").iterdir()], itertools.count],
+    ids=["same", "shrunk", "drained", "looks different", "grown", "input deleted", "endless"],
+)
+def test_late_process_of_a_finished_feed_ends_without_an_error(store, source):
+    finish(store, [*"abc"])
+    assert finish(store, source) == []

@@ -396,6 +396,14 @@ def test_items_that_only_look_different_resume_by_position(make: Callable[[str],
     assert "resuming" in own_log.text
 
 
+@pytest.mark.parametrize("first", [2, -1], ids=["shorter", "longer"])
+def test_list_that_differs_on_each_read_starts_again_if_its_length_has_changed(first):
+    positions = interrupted(lambda: [(number, uuid.uuid4()) for number in range(8)])
+    with pytest.raises(SourceChanged) as changed:
+        next(as_source(lambda: [(number, uuid.uuid4()) for number in range(first, 8)]).resumed(*positions))
+    assert changed.value.position == 0
+
+
 def test_failed_item_is_found_by_position_if_it_looks_different() -> None:
     position, newest = interrupted(lambda: ((number, "10:00") for number in range(8)))
     source = as_source(lambda: ((number, "10:05") for number in range(8)))
@@ -557,11 +565,25 @@ def test_invalid_source_arguments_are_rejected(log: Path) -> None:
         rows("shop.db", QUERY)  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize(("order", "warns"), [("", True), ("order\n  by id", False)])
-def test_query_without_order_by_is_reported(caplog, order, warns):
+@pytest.mark.parametrize("limit", ["LIMIT ?", "limit %s", "FETCH FIRST :2 ROWS ONLY", "AND ROWNUM <= :2"])
+def test_query_without_order_by_is_rejected(limit):
     """Rows can be in order within every window and still be skipped, so the feed itself may not notice."""
-    rows(lambda: None, f"SELECT id FROM t{uuid.uuid4().hex} WHERE id > ? {order} LIMIT ?")
-    assert ("ORDER BY" in caplog.text) == warns
+    with pytest.raises(ValueError, match="ORDER BY"):
+        rows(lambda: None, f"SELECT id FROM orders WHERE id > ? {limit}")
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT id FROM orders WHERE id > ? order\n  by id LIMIT ?",
+        b"SELECT id FROM orders WHERE id > %s\nORDER BY id LIMIT %s",
+        "SELECT id, credit_limit FROM next_orders(%s, %s)",
+        "CALL next_orders(:after, :limit)",
+    ],
+)
+def test_query_that_is_ordered_or_calls_a_function_is_accepted(query, own_log):
+    assert isinstance(rows(lambda: None, query), Source)
+    assert not own_log.text
 
 
 def test_source_error_whose_getattr_raises_is_classified() -> None:
