@@ -52,13 +52,6 @@ class RegistryOptions:
             raise typer.BadParameter("--ring cannot be combined with --store or --servers")
 
     @property
-    def registry_secret(self) -> str | None:
-        """The `secret=` for a `Registry`. It is None if the variable is empty, so that the registry warns of that."""
-        if not self.secret and os.environ.get("POLITICS_SECRET") == "":
-            return None
-        return self.secret
-
-    @property
     def uses_store(self) -> bool:
         return bool(self.store or self.servers)
 
@@ -76,7 +69,7 @@ def open_registry(options: RegistryOptions, timeout: float | None = None, tls: T
         StoreUnavailable: the store is unreachable.
     """
     ring = options.ring
-    secret = options.registry_secret
+    secret = options.secret
     if ring is not None:
         ring_key = Protection(shared_key=None, secret="", access=None, tls=tls).ring_key
         with Client(tls=tls, shared_key=ring_key) as client:

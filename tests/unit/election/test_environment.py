@@ -80,6 +80,17 @@ def test_hash_that_selects_no_other_store_is_accepted(url: str) -> None:
     assert trim_url(url) == url
 
 
+def test_empty_secret_leaves_signing_to_the_shared_key(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("POLITICS_SHARED_KEY", KEY)
+    monkeypatch.setenv("POLITICS_SECRET", "")
+    protection = Protection(None, None, None, None)
+    assert protection.signing_key() == KEY.encode()
+    assert KEY.encode() in protection.required_signature
+    assert "POLITICS_SECRET" not in caplog.text
+
+
 @pytest.mark.parametrize(
     ("name", "value", "keyword"),
     [

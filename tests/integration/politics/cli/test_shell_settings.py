@@ -43,11 +43,10 @@ def test_doctor_keeps_its_spinner_out_of_json_and_pipes(store: str) -> None:
     assert "checking the store" not in output
 
 
-@pytest.mark.parametrize(("options", "warnings"), [((), 1), (("--secret", "given"), 0), (("--secret", ""), 1)])
-def test_empty_secret_is_warned_of_unless_overridden(
-    options: tuple[str, ...], warnings: int, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize(
+    ("secret", "options", "status"), [("", (), 1), ("${SECRET}", (), 2), ("${SECRET}", ("--secret", "given"), 1)]
+)
+def test_unexpanded_secret_is_refused_unless_overridden(secret: str, options: tuple[str, ...], status: int) -> None:
     with RingServer(port=0, host="127.0.0.1", announce=False) as ring:
         words = ("lookup", "Stock", "--ring", f"127.0.0.1:{ring.port}", "--timeout", "0", *options)
-        assert commands.politics(*words, POLITICS_SECRET="").status == 1
-    assert caplog.text.count("POLITICS_SECRET") == warnings
+        assert commands.politics(*words, POLITICS_SECRET=secret).status == status
