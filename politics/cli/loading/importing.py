@@ -29,7 +29,8 @@ def import_target(target: str, is_valid: Callable[[object], bool], expected: str
     A file is imported once, whether other modules call it `app.jobs` or `jobs`, and after its package's `__init__.py`.
 
     Raises:
-        typer.BadParameter: the target does not exist, or `is_valid` rejects it. `expected` describes a valid one.
+        typer.BadParameter: the target does not exist, exists twice, or `is_valid` rejects it. `expected` describes a
+            valid one.
     """
     location, name = _split_target(target, expected)
     module = import_application(location)
@@ -37,12 +38,31 @@ def import_target(target: str, is_valid: Callable[[object], bool], expected: str
     name = name or _only_choice(module, available, location, expected)
     found = getattr(module, name, None)
     if is_valid(found):
+        _reject_second_copy(module, name)
         return found
     command = _command_for(found)
     if command:
         raise typer.BadParameter(f"{name} in {location} is not {expected}. Run: politics {command} {target}")
     problem = "does not exist" if found is None else f"is not {expected}"
     raise typer.BadParameter(f"{name} in {location} {problem}. Available: {', '.join(available) or 'none'}")
+
+
+def _reject_second_copy(module: ModuleType, name: str) -> None:
+    """Raise `typer.BadParameter` if the file was also imported under another name, which has created a second target.
+
+    Other modules may have added their jobs to that one. A second worker class is harmless, as nothing is added to it.
+    """
+    target = getattr(module, name)
+    file = getattr(module, "__file__", None)
+    if isinstance(target, type) or not file:
+        return
+    for copy in _loaded_from(Path(file)):
+        if vars(copy).get(name, target) is not target:
+            short_name, full_name = sorted([module.__name__, copy.__name__], key=len)
+            raise typer.BadParameter(
+                f"{file} was imported twice, as {short_name} and {full_name}, so jobs that are added to the second "
+                f"copy would not run. Import it as {full_name} everywhere, and use the target {full_name}:{name}"
+            )
 
 
 def may_be_module(name: str) -> bool:
@@ -123,16 +143,6 @@ def import_application(location: str) -> ModuleType:
             importlib.import_module("django").setup()
             module = _import(location)
     reenable_logging()
-    file = getattr(module, "__file__", None) or location
-    copies = _loaded_from(Path(file))
-    if len(copies) > 1:
-        names = sorted((copy.__name__ for copy in copies), key=len)
-        log.warning(
-            "%s was imported twice, as %s, so jobs added to the other copy will not run: use %s as the target",
-            location,
-            " and ".join(names),
-            names[-1],
-        )
     return module
 
 

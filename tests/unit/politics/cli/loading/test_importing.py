@@ -1,5 +1,6 @@
 """A file that a command names is imported once, so every module sees the same objects."""
 
+import contextlib
 import sys
 
 import pytest
@@ -73,7 +74,24 @@ def test_file_still_loads_if_its_package_does_not(tmp_path):
     assert "missing" in output
 
 
-def test_second_copy_is_reported(tmp_path):
-    jobs = f"{JOBS}import sys\nsys.path.append({str(tmp_path)!r})\nimport app.reports"
-    _, output = load(tmp_path, ABSOLUTE | {"app/jobs.py": jobs}, importable=False)
-    assert "use app.jobs" in output
+def next_ticks_of(target, directory):
+    with contextlib.chdir(directory), running(sys.executable, "-m", "politics", "next", target) as process:
+        return process.result()
+
+
+def test_second_copy_of_a_scheduler_is_refused_with_a_target_that_works(tmp_path):
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app/jobs.py").write_text(
+        "import sys, politics\n"
+        "jobs = politics.Scheduler('shop')\n"
+        "jobs.cron('@daily', name='bill')(print)\n"
+        f"sys.path.append({str(tmp_path)!r})\n"
+        "import app.reports\n"
+    )
+    (tmp_path / "app/reports.py").write_text("from app.jobs import jobs\njobs.cron('@daily', name='report')(print)")
+    status, output = next_ticks_of("jobs.py", tmp_path / "app")
+    assert status == 2
+    assert "app.jobs:jobs" in output
+    status, output = next_ticks_of("app.jobs:jobs", tmp_path)
+    assert status == 0
+    assert "shop/report" in output
