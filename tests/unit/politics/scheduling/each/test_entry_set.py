@@ -347,6 +347,26 @@ def test_more_entries_than_one_batch_are_retired(shop, monkeypatch):
     assert all(map(shop.is_removed, range(10)))
 
 
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_row_beyond_the_limit_waits_and_displaces_no_entry(shop, monkeypatch, is_restarted):
+    monkeypatch.setattr(rows, "MAX_ENTRIES", 2)
+    shop.rows = {"m": 10, "z": 10}
+    schedulers = [shop.start(), shop.start()]
+    shop.until(15)
+    shop.rows = {"a": 10, "m": 10, "z": 10}
+    if is_restarted:
+        for jobs in schedulers:
+            jobs.stop()
+        schedulers = [shop.start(), shop.start()]
+    shop.until(35)
+    assert shop.runs == {"m": [10, 20, 30], "z": [10, 20, 30]}
+    assert all(seen(jobs).source_problem for jobs in schedulers)
+    del shop.rows["m"]
+    shop.until(45)
+    assert shop.runs == {"a": [40], "m": [10, 20, 30], "z": [10, 20, 30, 40]}
+    assert not any(seen(jobs).source_problem for jobs in schedulers)
+
+
 def test_limit_counts_all_sources(fake_clock, fake_store, own_log, monkeypatch):
     monkeypatch.setattr(rows, "MAX_ENTRIES", 10)
     large = dict.fromkeys(range(9))
