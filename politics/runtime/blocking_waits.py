@@ -6,10 +6,14 @@ all be waiting for such tasks. A lambda or a plain decorator hides that a job is
 """
 
 import itertools
+from typing import TYPE_CHECKING
 
 from election.runtime.greenlets import in_event_loop
 from politics.runtime.life_cycle import LifeCycle, started_life_cycles
 from politics.runtime.mistakes.second_loop import in_own_loop
+
+if TYPE_CHECKING:
+    from politics.runtime.loop_probe import LoopProbe
 
 
 def name_of_queue(location: str, queue: str) -> str:
@@ -31,6 +35,13 @@ def check_not_blocking(name: str, remedy: str) -> None:
         is_its_loop = life_cycle.loop.is_inside(life_cycle) if life_cycle.loop else in_own_loop()
         if is_its_loop and life_cycle.alive and _has_async_job(life_cycle, name):
             raise RuntimeError(f"This call would block the event loop that the job needs. Write `{remedy}`")
+
+
+def probe_for(life_cycle: LifeCycle, name: str) -> "LoopProbe | None":
+    """Return the probe of the event loop that the job of this lease needs, if it needs one."""
+    if life_cycle.loop and _has_async_job(life_cycle, name):
+        return life_cycle.loop.probe
+    return None
 
 
 def _has_async_job(life_cycle: LifeCycle, name: str) -> bool:

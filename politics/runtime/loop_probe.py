@@ -1,0 +1,71 @@
+"""`LoopProbe`: tells whether an event loop is blocked, so that its process takes no lease for a job that needs it.
+
+Leases are taken outside the loop. Without a probe, a process whose loop hangs would win them, and run nothing.
+"""
+
+import asyncio
+import contextlib
+import threading
+
+from election.clock import uptime
+from politics.runtime.loggers import guarded_logger
+from politics.runtime.stack import application_line
+
+log = guarded_logger("politics")
+
+BLOCKED_AFTER_SECONDS = 1.0
+"""A loop counts as blocked once a probe has waited this long."""
+HUNG_AFTER_SECONDS = 10.0
+"""After this long, a leader hands over between two runs, and a process that stands by logs why."""
+
+
+class LoopProbe:
+    """Keeps at most one callback waiting in a loop. Call `send` or `is_blocked` at every poll, from any thread.
+
+    A new probe counts as answered at first, so a loop that is merely slow still gets its jobs.
+
+    Args:
+        loop: the event loop.
+        thread: the thread that runs it.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, thread: threading.Thread) -> None:
+        self._loop = loop
+        self._thread = thread
+        self._sent_at = uptime()
+        self._has_warned = False
+        self._answered = threading.Event()
+        self._answered.set()
+
+    def send(self) -> None:
+        """Send a probe, unless one is still waiting."""
+        if not self._answered.is_set():
+            return
+        self._sent_at = uptime()
+        self._has_warned = False
+        self._answered.clear()
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._answered.set)
+
+    def is_blocked(self, name: str) -> bool:
+        """Return whether to leave the job `name` to other processes. A loop that has ended is not blocked."""
+        self.send()
+        seconds = uptime() - self._sent_at
+        if seconds < BLOCKED_AFTER_SECONDS or has_ended(self._loop, self._thread):
+            return False
+        if seconds >= HUNG_AFTER_SECONDS and not self._has_warned:
+            self._has_warned = True
+            message = "%s: not starting async jobs here, because the event loop has been blocked for %.0f s%s"
+            log.warning(message, name, seconds, application_line(self._thread))
+        return True
+
+    def is_hung(self, name: str) -> bool:
+        """Like `is_blocked`, but first give a blocked loop until `HUNG_AFTER_SECONDS` to recover."""
+        if not self.is_blocked(name):
+            return False
+        return not self._answered.wait(self._sent_at + HUNG_AFTER_SECONDS - uptime())
+
+
+def has_ended(loop: asyncio.AbstractEventLoop, thread: threading.Thread) -> bool:
+    """Return whether the loop will never run again. The main thread counts as ended during exit handlers."""
+    return loop.is_closed() or not (loop.is_running() or thread.is_alive())
