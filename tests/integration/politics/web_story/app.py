@@ -76,7 +76,7 @@ async def work(term: Term) -> None:
         if place == "coroutine":
             await wait_in_coroutine(run)
         elif place == "thread" and MISTAKE == "own executor":
-            await asyncio.get_running_loop().run_in_executor(ThreadPoolExecutor(), wait_in_thread, run, term)
+            await asyncio.wrap_future(ThreadPoolExecutor().submit(wait_in_thread, run, term))
         elif place == "thread":
             await asyncio.to_thread(wait_in_thread, run, term)
     except (asyncio.CancelledError, LeadershipLost):  # after a blocked loop, the thread may have raised first
