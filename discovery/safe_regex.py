@@ -43,12 +43,12 @@ SECONDS_PER_CHARACTER = 10e-9
 # Unlike `re`, `regex` treats [:alpha:] and braces without a repeat count (fuzzy matching) as syntax.
 # This matches the patterns that have neither, and so mean the same to both.
 _COMPATIBLE_SYNTAX = re.compile(
-    r"(?:"
+    r"(?>(?:"
     r"\\."  # an escaped character
     r"|\{\d*,?\d*\}"  # a repeat count, such as {2,5}
     r"|\[(?!:\^?\w+:\])"  # a bracket that does not open a class such as [:alpha:]
     r"|[^\\{\[]"  # any character but a backslash, a brace or a bracket
-    r")*+",
+    r")*)",
     re.DOTALL,
 )
 

@@ -16,7 +16,7 @@ _SECRETS = (
 )
 """A secret after its key, a command's option, MySQL's `-pSECRET`, and an HTTP header."""
 _SCHEME = re.compile(r"(?<![\w+])[\w+]+://")
-_URL_CHARACTERS = r"""(?:[^\s"'<>]|'(?=\w))*+"""
+_URL_CHARACTERS = r"""(?>(?:[^\s"'<>]|'(?=\w))*)"""
 _WEB_URL = re.compile(r"\b(?P<scheme>https?://)(?P<rest>[\w.-]++(?::\d++)?/" + _URL_CHARACTERS + ")", re.IGNORECASE)
 """An HTTP URL without a login, so that an `@` belongs to its path."""
 _URL = re.compile(r"(?<![\w+])(?P<scheme>[\w+]++:(?://|\\/\\/))(?P<rest>" + _URL_CHARACTERS + ")")
