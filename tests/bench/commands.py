@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import secrets
 import statistics
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from tests.released import PREVIOUS
 from tests.support.servers.memcached import Memcached
 
 PAIRS = sized(15, 1)
+KEY = secrets.token_hex(32)
 
 
 class Orders:
@@ -27,7 +29,12 @@ class Orders:
 
 def cpu_seconds(packages: Path, line: str, store: str) -> float:
     command = [sys.executable, "-m", *line.split()]
-    settings = {"PYTHONPATH": str(packages), "POLITICS_STORE": store, "POLITICS_INTERFACES": "127.0.0.1"}
+    settings = {
+        "PYTHONPATH": str(packages),
+        "POLITICS_STORE": store,
+        "POLITICS_INTERFACES": "127.0.0.1",
+        "POLITICS_SHARED_KEY": KEY,
+    }
     before = cpu_seconds_of_children()
     subprocess.run(command, cwd=packages, env=os.environ | settings, capture_output=True, check=True)
     return cpu_seconds_of_children() - before
@@ -38,7 +45,7 @@ def rows() -> Iterator[Row]:
         tempfile.TemporaryDirectory() as folder,
         Memcached() as server,
         contextlib.closing(open_register(server.url)) as register,
-        Registry("bench", interfaces=["127.0.0.1"]) as registry,
+        Registry("bench", interfaces=["127.0.0.1"], shared_key=KEY) as registry,
     ):
         baseline, current = install_both(PREVIOUS, Path(folder))
         free(register, "report")

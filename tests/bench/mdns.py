@@ -43,7 +43,7 @@ with Beacon() as beacon:
 """
 WORKERS = """
 import logging, os, sys, time
-import politics.group.membership  # before forking; by its old path, which both releases have
+import politics.peers.membership  # before forking
 from politics import TokenWorker
 logging.disable()  # each worker has its own store, and would warn about it
 count, seconds = int(sys.argv[1]), float(sys.argv[2])
@@ -67,7 +67,7 @@ os._exit(0)
 @contextlib.contextmanager
 def python(tree, code, *arguments, within=()):
     """Run code against the packages in `tree`. It exits when its standard input closes."""
-    command = [*within, sys.executable, "-Wignore::DeprecationWarning", "-uc", code, *map(str, arguments)]
+    command = [*within, sys.executable, "-uc", code, *map(str, arguments)]
     with subprocess.Popen(command, cwd=tree, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         yield process
         process.communicate()

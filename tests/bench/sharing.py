@@ -12,6 +12,7 @@ from tenacity import Retrying, retry_if_exception_type, stop_after_delay
 from discovery.remote import Address, Client
 from election import LeasePolicy, look, open_register
 from election.clock import SystemClock
+from politics.leading.lease_server import member_key
 from politics.sharing.agenda import COORDINATOR_KEY
 from politics.sharing.assignment_table import ItemAssignment, ItemOutcome
 from politics.sharing.connections import Network
@@ -63,7 +64,7 @@ def rows() -> Iterator[tuple[str, str, str, str]]:
             ) or [assignment]
 
         raw_trip = stack.enter_context(_raw_trip(stack.enter_context(_child(sys.executable, "-c", ECHO))))
-        client, where = stack.enter_context(Client()), Address.parse(address)
+        client, where = stack.enter_context(Client(shared_key=member_key())), Address.parse(address)
         raw, call, bucket = _alternately(raw_trip, lambda _: client.call(where, "look"), take)
     yield "sharing: the next bucket / a call to the same leader", _shown(bucket), f"{bucket / call:.2f}", ""
     yield "sharing: the next bucket / raw TCP round trip", _shown(bucket), f"{bucket / raw:.2f}", ""
