@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import secrets
 import signal
 import sys
 import time
@@ -91,6 +92,37 @@ def test_second_signal_releases_running_jobs(site: Site) -> None:
     site.jobs.task(name="rest")(lambda: current_job().attempt)
     with JobWorker(site.jobs):
         assert job.result(DEADLINE) == 2
+
+
+OUTLASTS_GRACE = """
+import atexit, sys, threading
+atexit.register(lambda: print("at exit:", receipt.status().state))  # before ours, so it runs after them
+
+from politics.jobs import Jobs, JobWorker
+
+jobs = Jobs(sys.argv[1], lease=600)
+
+@jobs.task(queue=sys.argv[2], retries=0)
+def hang():
+    print("begun", flush=True)
+    threading.Event().wait()
+
+receipt = hang.later()
+JobWorker(jobs, grace=0.1).run()
+"""
+
+
+def test_task_that_outlasts_grace_is_released_after_the_exit_handlers(url: str) -> None:
+    queue = secrets.token_hex(8)
+    with running(sys.executable, "-c", OUTLASTS_GRACE, url, queue) as worker:
+        worker.line("begun")
+        worker.popen.terminate()
+        code, output = worker.result()
+    assert code == 124
+    assert "at exit: running" in output
+    with contextlib.closing(Jobs(url)) as jobs, jobs.queue(queue).claim(0) as job:
+        attempt = job.attempt
+    assert attempt == 2
 
 
 def test_async_task_that_ignores_its_timeout_fails_and_ends_the_worker(site: Site) -> None:

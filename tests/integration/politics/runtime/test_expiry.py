@@ -41,6 +41,27 @@ def in_a_pool():
     with ThreadPoolExecutor() as pool:
         pool.submit(one_step).result()
 
+def loop(steps=2):
+    try:
+        for item in range(10**6):
+            note("started")
+            time.sleep(0.05)
+            for step in range(steps):
+                time.sleep(0.02)
+            note("finished")
+    finally:
+        note("cleaned up")
+
+def inner_loop():
+    for batch in range(2):
+        loop(steps=0)
+
+def loop_over_a_pool():
+    pool = ThreadPoolExecutor()
+    task = pool.submit(one_step)
+    while not task.done():
+        time.sleep(0.05)
+
 def command():
     script = "trap 'echo terminated >> notes' TERM; echo started >> notes; while :; do sleep 0.1; done"
     try:
@@ -165,6 +186,24 @@ def test_shutdown_that_leaves_the_lease_to_expire_is_not_a_crash(apps, old_store
     assert note["interruptions"] == 1
     assert "crashes" not in note
     assert "crashed" not in politics("status", "job", "--store", old_store).out
+
+
+@pytest.mark.real_time(reason="the wait for a loop is limited")
+@pytest.mark.parametrize(("job", "options"), [("loop", ""), ("inner_loop", ""), ("loop", "on_failover='skip'")])
+def test_loop_that_outlasts_a_shutdown_ends_between_two_items(apps, old_store, job, options):
+    app = start(apps, job, f"Job(grace=1.5, {options}).process()", ttl=60)
+    app.terminate()
+    assert app.wait(DEADLINE) == 0
+    assert apps.read("notes").splitlines()[-3:] == ["finished", "cleaned up", "at exit: open"]
+    assert "was interrupted" in apps.read("log")
+
+
+def test_hung_thread_pool_keeps_the_lease_but_not_the_process_after_a_shutdown(apps, old_store):
+    app = start(apps, "loop_over_a_pool", ttl=60)
+    app.terminate()
+    assert app.wait(DEADLINE) == 124
+    with closing(open_register(old_store)) as store:
+        assert read_record(store, "job")[0].state is State.HELD
 
 
 def test_thread_pool_of_an_abandoned_job_does_not_keep_the_process_alive(apps):
