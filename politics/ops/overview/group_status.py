@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from election import Register, StoreUnavailable
-from politics.health.status import LeaseStatus
+from politics.health.status import JobKind, LeaseStatus
 from politics.health.verdict import Problem, worst_first
 from politics.ops.overview.polling.groups import GroupPoller, no_discovery
 from politics.peers.directory import is_shared
@@ -33,7 +33,8 @@ class GroupStatus:
     @property
     def paused(self) -> bool:
         """Whether every job is paused."""
-        return all(lease.paused for lease in self.leases)
+        jobs = [lease for lease in self.leases if lease.kind is not JobKind.LOCK]  # a lock may have a scheduler's name
+        return all(lease.paused for lease in jobs or self.leases)
 
     @property
     def running(self) -> bool:

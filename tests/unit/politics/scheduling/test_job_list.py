@@ -10,6 +10,7 @@ from election import ElectionError, Lock, look, open_register
 from election.record import PAUSED
 from politics import Group, Scheduler, TokenWorker
 from politics.ops.control import retire
+from politics.ops.dashboard.actions import Actions
 from politics.worker.cron.job_list import (
     EVICTION_CHECK_SECONDS,
     RECHECK_SECONDS,
@@ -125,21 +126,79 @@ def assert_name_covers(register, leases):
     assert paused(register) == []
 
 
-def test_worker_of_the_same_name_wins_until_it_is_forgotten(fake_clock, register):
+def test_worker_of_the_same_name_is_covered_too_until_it_is_forgotten(fake_clock, register):
     with Poller(group="shop"):
         fake_clock.advance(15)
     with scheduler():
         fake_clock.advance(15)
         Group("shop/bill", store=register).trigger()
         fake_clock.advance(15)
-        assert_name_covers(register, ["shop"])
-        assert {run.group for run in Group("shop", store=register).history()} == {"shop"}
+        assert_name_covers(register, ["shop", *JOBS])
+        assert {run.group for run in Group("shop", store=register).history()} == {"shop", "shop/bill"}
 
         retire(register, "shop", look(register, "shop").fence)
         assert_name_covers(register, JOBS)
         assert {run.group for run in Group("shop", store=register).history()} == {"shop/bill"}
         with pytest.raises(ElectionError, match="shop/bill"):
             Group("shop", store=register).trigger()
+
+
+def test_pause_stops_the_runs_of_a_worker_and_a_scheduler_of_one_name(fake_clock, register):
+    ran = set()
+    jobs = Scheduler("shop")
+    jobs.every(5, name="bill")(lambda: ran.add("job"))
+    worker = Poller(group="shop", iteration_length=5)
+    worker.perform = lambda: ran.add("worker")
+
+    def runs_after(command):
+        command()
+        fake_clock.advance(5)
+        ran.clear()
+        fake_clock.advance(15)
+        return ran
+
+    with jobs, worker:
+        fake_clock.advance(15)
+        shop = Group("shop", store=register)
+        assert runs_after(shop.pause) == set()
+        assert runs_after(shop.trigger) <= {"worker"}
+        assert runs_after(shop.resume) == {"job", "worker"}
+        assert runs_after(lambda: Actions(register).do("pause", "shop")) == {"job"}
+
+
+@pytest.mark.parametrize("held", [True, False])
+def test_lock_of_the_same_name_does_not_hide_the_jobs(fake_clock, register, held):
+    with scheduler(), contextlib.ExitStack() as stack:
+        fake_clock.advance(15)
+        stack.enter_context(Lock("shop"))
+        if not held:
+            stack.close()
+        shop = Group("shop", store=register)
+        assert shop.pause()
+        assert paused(register) == JOBS
+        assert [lease.name for lease in shop.status().leases] == ["shop", *JOBS]
+        assert shop.status().paused
+        assert shop.resume()
+        assert paused(register) == []
+
+
+def test_unreadable_record_of_the_same_name_does_not_hide_the_jobs(fake_store, fake_clock, register):
+    with scheduler(), Poller(group="shop"):
+        fake_clock.advance(15)
+    fake_store.corrupt("shop")
+    with pytest.raises(ElectionError, match="could not be paused"):
+        Group("shop", store=register).pause()
+    assert all(look(register, job).orders.get(PAUSED) for job in JOBS)
+
+
+def test_list_that_outlasts_a_replaced_scheduler_is_ignored(fake_store, fake_clock, register):
+    with scheduler():
+        fake_clock.advance(15)
+    for job in JOBS:
+        fake_store.evict(job)
+    with Poller(group="shop"):
+        fake_clock.advance(15)
+        assert_name_covers(register, ["shop"])
 
 
 def test_separate_worker_under_the_name_is_not_a_job(fake_clock, register):

@@ -195,10 +195,38 @@ def test_requests_of_a_check_do_not_grow_with_the_number_of_named_groups(shop, m
     assert count_requests(names) == count_requests(names[:1])
 
 
-def test_other_commands_still_take_a_shared_name_for_the_group(shop):
+@pytest.mark.parametrize(("ago", "groups"), [(60, ["shop", "shop/bill"]), (2 * DAY, ["shop"])])
+def test_status_and_check_agree_on_a_shared_name(shop, ago, groups):
     shop.worker()
+    shop.job("shop/bill", ago=ago)
+    assert [row.group for row in shop.poll(strict=False)] == groups
+    assert [row.group for row in shop.poll()] == groups
+
+
+def test_check_says_that_it_leaves_out_a_replaced_scheduler_until_that_is_forgotten(shop):
+    shop.worker()
+    shop.job("shop/bill", ago=2 * DAY)
+    assert "Not checked" in shop.command("status", "--check", "shop").said
+    assert check_problems(GroupPoller(shop.register, "", [], list, strict=True).poll())[0] is Status.WARNING
+    shop.command("forget", "shop/bill", "--yes")
+    assert "Not checked" not in shop.command("status", "--check", "shop").said
+
+
+def test_pause_and_resume_do_not_bring_back_the_jobs_of_a_replaced_scheduler(shop):
+    shop.worker()
+    shop.job("shop/bill", ago=2 * DAY)
+    assert "shop/bill is paused" in shop.command("pause", "shop").said
+    assert "shop/bill is resumed" in shop.command("resume", "shop").said
+    assert shop.status() is Status.OK
+
+
+def test_forget_takes_a_shared_name_for_the_worker_alone(shop):
+    shop.worker(ago=2 * DAY, state=State.OPEN)
     shop.job("shop/bill", ago=60)
-    assert [row.group for row in shop.poll(strict=False)] == ["shop"]
+    shop.process("shop/bill")
+    assert shop.troubled() == ["shop"]
+    shop.command("forget", "shop", "--yes")
+    assert [(row.group, row.problems) for row in shop.poll()] == [("shop/bill", ())]
 
 
 @pytest.mark.parametrize("group", [Shop.worker, Shop.shards])
@@ -236,6 +264,8 @@ def test_watching_status_follows_a_name_from_a_scheduler_to_a_worker(shop, monke
     poller = GroupPoller(shop.register, "", ["shop"], list)
     assert [row.group for row in poller.poll()] == ["shop/bill"]
     shop.worker()
+    assert [row.group for row in poller.poll()] == ["shop", "shop/bill"]
+    retire(shop.register, "shop/bill", look(shop.register, "shop/bill").fence)
     assert [row.group for row in poller.poll()] == ["shop"]
 
 
