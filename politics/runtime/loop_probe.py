@@ -7,16 +7,15 @@ import asyncio
 import contextlib
 import threading
 
+from election import LeasePolicy
 from election.clock import uptime
 from politics.runtime.loggers import guarded_logger
 from politics.runtime.stack import application_line
 
 log = guarded_logger("politics")
 
-BLOCKED_AFTER_SECONDS = 1.0
-"""A loop counts as blocked once a probe has waited this long."""
-HUNG_AFTER_SECONDS = 10.0
-"""After this long, a leader hands over between two runs, and a process that stands by logs why."""
+BLOCKED_LOOP_SECONDS = 10.0
+"""A loop that is blocked for this long is logged, and its process hands over a lease that it holds between two runs."""
 
 
 class LoopProbe:
@@ -47,23 +46,23 @@ class LoopProbe:
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._answered.set)
 
-    def is_blocked(self, name: str) -> bool:
-        """Return whether to leave the job `name` to other processes. A loop that has ended is not blocked."""
+    def is_blocked(self, name: str, policy: LeasePolicy) -> bool:
+        """Return whether to leave the job `name` to other processes, because a probe has waited for a whole poll."""
         self.send()
         seconds = uptime() - self._sent_at
-        if seconds < BLOCKED_AFTER_SECONDS or has_ended(self._loop, self._thread):
+        if seconds < policy.poll or has_ended(self._loop, self._thread):
             return False
-        if seconds >= HUNG_AFTER_SECONDS and not self._has_warned:
+        if seconds >= BLOCKED_LOOP_SECONDS and not self._has_warned:
             self._has_warned = True
             message = "%s: not starting async jobs here, because the event loop has been blocked for %.0f s%s"
             log.warning(message, name, seconds, application_line(self._thread))
         return True
 
-    def is_hung(self, name: str) -> bool:
-        """Like `is_blocked`, but first give a blocked loop until `HUNG_AFTER_SECONDS` to recover."""
-        if not self.is_blocked(name):
+    def is_hung(self, name: str, policy: LeasePolicy) -> bool:
+        """Like `is_blocked`, but first give a blocked loop until `BLOCKED_LOOP_SECONDS` to recover."""
+        if not self.is_blocked(name, policy):
             return False
-        return not self._answered.wait(self._sent_at + HUNG_AFTER_SECONDS - uptime())
+        return not self._answered.wait(self._sent_at + BLOCKED_LOOP_SECONDS - uptime())
 
 
 def has_ended(loop: asyncio.AbstractEventLoop, thread: threading.Thread) -> bool:

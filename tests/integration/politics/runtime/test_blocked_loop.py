@@ -6,10 +6,10 @@ import threading
 
 import pytest
 
+from election import LeasePolicy
 from election.clock import uptime
 from politics import Group, Scheduler, TokenWorker
 from politics.leading import WhileLeading, work_while_leading
-from politics.runtime.loop_probe import BLOCKED_AFTER_SECONDS
 from tests.support.async_workers import eventually
 from tests.support.waiting import STEADY_TTL, until
 
@@ -26,12 +26,12 @@ def options(old_store):
 
 @pytest.fixture(autouse=True)
 def short_patience(monkeypatch):
-    monkeypatch.setattr("politics.runtime.loop_probe.HUNG_AFTER_SECONDS", 1.0)
+    monkeypatch.setattr("politics.runtime.loop_probe.BLOCKED_LOOP_SECONDS", 1.0)
 
 
 def block_until_noticed(worker):
     probe = worker._politics_life_cycle.loop.probe
-    until(lambda: not probe._answered.is_set() and uptime() > probe._sent_at + BLOCKED_AFTER_SECONDS)
+    until(lambda: not probe._answered.is_set() and uptime() > probe._sent_at + LeasePolicy(STEADY_TTL).poll)
 
 
 def scheduler(name, job, options):
