@@ -184,11 +184,12 @@ def test_process_is_not_ready_while_it_is_stuck_in_an_abandoned_job(store, kind)
             may_return.wait(DEADLINE)
 
     options = {"store": store, "lease_ttl": 2, "time_limit": 0.05, "grace": 0.05, "announce": False}
+    # The job repeats, because on a busy host a run's time limit can end before the job is called.
     if kind == "worker":
-        worker = Bill(**options)
+        worker = Bill(iteration_length=1, **options)
     else:
         worker = Scheduler("shop", **options)
-        worker.every(86400, at_start=True, name="bill")(lambda: may_return.wait(DEADLINE))
+        worker.every(1, at_start=True, name="bill")(lambda: may_return.wait(DEADLINE))
     monitor = Monitor(worker)
     with worker:
         until(lambda: value(monitor, "problem", reason="stuck"))

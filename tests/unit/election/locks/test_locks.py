@@ -295,7 +295,8 @@ def test_generator_closed_during_a_renewal_releases_the_lock(store: str) -> None
         request.close()
         return {}
 
-    next(request).proclaim(collect)
+    with contextlib.suppress(LeadershipLost):  # another thread releases the lock, perhaps before this call returns
+        next(request).proclaim(collect)
     until(lambda: state(store) is State.OPEN)
 
 
