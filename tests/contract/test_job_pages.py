@@ -55,7 +55,7 @@ def test_only_jobs_outlast_the_locks(store, options):
         "job with nested metadata": record({"note": {}}),
         "lock": record({}),
         "readers": record({rules.SHARERS_KEY: {}, rules.RESIGN_REQUESTED_KEY: True}),
-        "command": record({rules.LAST_SUCCESS_KEY: 1, rules.LAST_HOLD_KEY: 1, ON_TIME_KEY: 1}),
+        "command": record({rules.LAST_SUCCESS_KEY: 1, rules.DUE_KEY: 1, rules.LAST_HOLD_KEY: 1, ON_TIME_KEY: 1}),
         "failed item": record({"item": 1}, State.VACANT),
         "garbage": b"garbage",
     }

@@ -8,6 +8,7 @@ from election import BadPolicy, LeaseTerm, StoreUnavailable, ask_to_resign, look
 from election.cell import write_orders
 from election.clock import wall_ms
 from election.locks.rules import (
+    DUE_KEY,
     LAST_HOLD_KEY,
     LAST_SUCCESS_KEY,
     MAX_LISTED_SHARERS,
@@ -212,7 +213,7 @@ def test_lease_with_unlisted_sharers_expires_instead_of_opening(world: World) ->
     ("timestamps", "host_length"),
     [
         ([LAST_SUCCESS_KEY], 64),
-        ([LAST_SUCCESS_KEY, ON_TIME_KEY, LAST_HOLD_KEY], 32),  # Linux limits a host name to 64 bytes
+        ([LAST_SUCCESS_KEY, DUE_KEY, ON_TIME_KEY, LAST_HOLD_KEY], 32),  # Linux limits a host name to 64 bytes
     ],
 )
 def test_full_sharer_list_fits_in_the_largest_record(timestamps: list[str], host_length: int) -> None:
