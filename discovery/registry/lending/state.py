@@ -13,9 +13,12 @@ from discovery.registry.lending.journal import Journal
 from discovery.remote import objects
 from discovery.remote.address import Address
 from discovery.remote.deferred import Stream
+from discovery.remote.running_calls import RunningCalls
 from election.clock import uptime
 
 Identity = tuple[str, object]
+_SHORT_LABEL_LENGTH = 40
+"""Leaves room for a remark, because clients shorten a long holder."""
 
 
 @dataclass(eq=False)
@@ -26,16 +29,33 @@ class Resource:
         devices: its registrations.
         last_client: the `Borrower.client` of its latest loan.
         guard: ends the generators of `last_client` when a different client's loan starts.
+        calls: the calls that run on its object. They know a client by its `guard`.
+        finishing: the borrower whose loan has ended while its calls still run. Nobody gets it until they return.
     """
 
     devices: list[Device] = field(default_factory=list)
     last_client: str = ""
     guard: objects.StreamGuard = field(default_factory=objects.StreamGuard)
+    calls: RunningCalls = field(default_factory=RunningCalls)
+    finishing: Borrower | None = None
 
     @property
     def holder(self) -> Borrower | None:
         """The borrower that has reserved or borrowed it under any name."""
         return next((device.holder for device in self.devices if device.holder is not None), None)
+
+    @property
+    def user(self) -> Borrower | None:
+        """The borrower that keeps it from everyone else, or None if it is free."""
+        return self.holder or self.finishing
+
+    def describe(self, user: Borrower) -> str:
+        """Return the name of its `user`, and why it is not free if that user's loan has ended."""
+        if user is not self.finishing:
+            return user.label
+        method = self.calls.method_of(self.guard)
+        running = f"{method}()" if method else "a call"
+        return f"{user.label[:_SHORT_LABEL_LENGTH]} (loan ended, but {running} is still running)"
 
 
 @dataclass(eq=False)

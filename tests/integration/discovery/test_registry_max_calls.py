@@ -210,11 +210,14 @@ def test_limit_outlasts_a_loan_but_the_loans_waiting_calls_do_not(shop):
     with shop.client.borrow("Model", ttl=DEADLINE, timeout=DEADLINE) as borrowed:
         shop.start(borrowed.hold, "first")
         late = shop.queue(borrowed.note, "late")
+    shop.model.finish.release()
+    assert isinstance(late.exception(DEADLINE), NoSuchObject)
+    until(lambda: not shop.client.providers()[0].on_loan)
+    shop.start(model.hold, "second")
     last = shop.queue(model.note, "last")
     shop.model.finish.release()
     last.result(DEADLINE)
-    assert isinstance(late.exception(DEADLINE), NoSuchObject)
-    assert shop.model.started == ["first", "last"]
+    assert shop.model.started == ["first", "second", "last"]
 
 
 @pytest.mark.parametrize("value", [0, -1, 1.5, True, "2"])
