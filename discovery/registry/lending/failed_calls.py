@@ -9,15 +9,28 @@ from discovery.remote.encoding.values import send_as
 from discovery.remote.objects import was_rejected
 
 
-class _LoanLostDisconnected(LoanLost, ConnectionLost):
+class _LoanLostInCall(LoanLost):
+    """Its subclasses appear as `LoanLost` in tracebacks and logs."""
+
+    def __init_subclass__(cls) -> None:
+        cls.__name__ = cls.__qualname__ = LoanLost.__name__
+        cls.__module__ = LoanLost.__module__
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle by the class of the call's error, because the name of this class leads to a plain `LoanLost`."""
+        _, call_error = type(self).__bases__
+        return _create, (call_error, str(self)), vars(self)
+
+
+class _LoanLostDisconnected(_LoanLostInCall, ConnectionLost):
     """The loan has ended, and a call lost its connection."""
 
 
-class _LoanLostTimedOut(LoanLost, CallTimeout):
+class _LoanLostTimedOut(_LoanLostInCall, CallTimeout):
     """The loan has ended, and a call timed out."""
 
 
-class _LoanLostRejected(LoanLost, NoSuchObject):
+class _LoanLostRejected(_LoanLostInCall, NoSuchObject):
     """The loan has ended, and its owner rejected a call."""
 
 
@@ -41,6 +54,10 @@ def is_failed_call(error: object, address: Address) -> bool:
 
 def as_loan_lost(error: Exception, message: str) -> LoanLost:
     """Return a `LoanLost` that also has the class and attributes of `error`, which passed `is_failed_call`."""
-    lost = _LOAN_LOST_CLASSES[type(error)](message)
+    lost = _create(type(error), message)
     vars(lost).update(vars(error))  # such as `maybe_executed`, which a handler for the error's class may read
     return lost
+
+
+def _create(call_error: type[Exception], message: str) -> LoanLost:
+    return _LOAN_LOST_CLASSES[call_error](message)

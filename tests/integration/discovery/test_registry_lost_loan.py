@@ -3,6 +3,7 @@
 import asyncio
 import pickle
 import secrets
+import traceback
 from collections.abc import Iterator
 
 import pytest
@@ -66,6 +67,7 @@ def test_rejected_call(registry, url):
     assert isinstance(error, LoanLost)
     assert isinstance(error, NoSuchObject)
     assert type(error.__cause__) is NoSuchObject
+    assert traceback.format_exception_only(error)[0].startswith("discovery.errors.LoanLost: ")
 
 
 def test_owner_dies_during_a_call(registry, url):
