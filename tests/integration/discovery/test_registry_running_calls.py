@@ -14,8 +14,6 @@ from tests.released import PREVIOUS, packages_of
 from tests.support.processes import ROOT, python
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.multicast
-
 BORROWER = """
 import sys
 sys.path.insert(0, sys.argv[2])
