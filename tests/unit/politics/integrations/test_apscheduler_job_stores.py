@@ -6,7 +6,6 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED, EVENT_JOB_MISSED
-from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.cron import CronTrigger
@@ -15,6 +14,7 @@ from election import BadPolicy, BadStoreURL, Candidate, look
 from election.stores.memory import MemoryRegister
 from politics.integrations.apscheduler import run_on_leader
 from politics.integrations.apscheduler_runs import NEXT_MS, RunProgress
+from tests.support.job_stores import sqlite_job_store
 from tests.support.waiting import DEADLINE, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.dependency]
@@ -26,7 +26,7 @@ def store():
 
 
 def job_stores(folder, host, *aliases):
-    return {alias: SQLAlchemyJobStore(url=f"sqlite:///{folder}/{host}-{alias}.db") for alias in aliases}
+    return {alias: sqlite_job_store(folder / f"{host}-{alias}.db") for alias in aliases}
 
 
 def lead_once(store, jobs, **settings):
