@@ -12,6 +12,7 @@ from playwright.sync_api import expect
 
 from discovery import Registry
 from politics.jobs import Queue
+from politics.ops.overview.incidents import MIN_INCIDENT_SECONDS
 from tests.support.dashboard import NO_DISCOVERY, dashboard, group_of
 from tests.support.processes import running
 from tests.support.waiting import DEADLINE
@@ -162,6 +163,7 @@ def test_queue_counts_are_stale_while_their_database_is_out(old_store, visit, tm
         expect(page.locator("#headline")).to_contain_text("cannot be read")
         expect(queues).to_contain_text("as of")
         expect(queues).not_to_have_css("filter", "none")
+        time.sleep(MIN_INCIDENT_SECONDS)  # a shorter outage is not listed
         rename_table("away", "politics_jobs")
         expect(queues).to_have_css("filter", "none")
         expect(page.locator("#past li")).to_have_count(1)
