@@ -152,7 +152,7 @@ def _refresh(previous: _Snapshot, chosen: Sequence[str] | None, toward: Sequence
     source_addresses = [source_address_for(_cached_address(host)) for host in toward] + on_default_route
     try:
         interfaces = _list_interfaces(chosen)
-    except (OSError, ImportError):
+    except OSError, ImportError:
         interfaces = previous.found
     if interfaces == previous.found and source_addresses == previous.routed:
         return previous

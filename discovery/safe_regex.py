@@ -9,8 +9,6 @@ released. Only this second attempt is charged to the pattern's budget, in thread
 hits the limit, whatever the number of tuples or the system load. A malicious one costs 0.1 s plus 50 µs per tuple.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from typing import Any

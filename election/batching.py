@@ -11,12 +11,10 @@ import contextlib
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from election.errors import StoreUnavailable
 from election.register import Register
-
-T = TypeVar("T")
 
 _permission = ContextVar[tuple[int, Register | None]]("batching", default=(0, None))
 """The thread that is inside `swap_in_batch`, and its register. The ID exempts threads that inherit the context."""
@@ -47,7 +45,7 @@ def batching_register() -> Register | None:
     return register if thread == threading.get_ident() else None
 
 
-def repeat_if_batch_fails(step: Callable[..., T], *args: Any) -> T:
+def repeat_if_batch_fails[T](step: Callable[..., T], *args: Any) -> T:
     """Return `step(*args, batched=True)`, or after `BatchFailed`, `step(*args, batched=False)`.
 
     `step` must build a new record each time, and cope with its first one landing at any moment.

@@ -2,11 +2,11 @@
 
 import math
 from collections.abc import Callable
-from typing import TypeAlias, TypeGuard
+from typing import TypeGuard
 
 from election.errors import BadPolicy
 
-ErrorType: TypeAlias = Callable[[str], Exception]
+type ErrorType = Callable[[str], Exception]
 
 MAX_SETTING_LENGTH = 16_384
 """In characters. It leaves room for a cloud provider's access token as the password in a URL."""

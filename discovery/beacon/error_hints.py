@@ -1,7 +1,5 @@
 """Suggests fixes for the OS errors that break mDNS."""
 
-from __future__ import annotations
-
 import errno
 import sys
 

@@ -4,8 +4,6 @@ zeroconf accepts any packet that reaches port 5353 and does not tell its listene
 transports from the event loop, so the beacon's loop hands it a `FilteredTransport`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

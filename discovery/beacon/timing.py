@@ -4,8 +4,6 @@ Every announcement costs every receiver CPU time, so on a large network beacons 
 replies. Each beacon decides independently. They all see the same announcements, so they reach similar values.
 """
 
-from __future__ import annotations
-
 import math
 
 HEARTBEAT_SECONDS = 3.0

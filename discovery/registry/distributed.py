@@ -1,14 +1,11 @@
 """Shorthand for a process-wide registry: `Distributed.User("bob")` calls the class decorated with `@distributable`."""
 
-from __future__ import annotations
-
 import threading
-from typing import Any, TypeVar
+from typing import Any
 
 from discovery.registry.registry import Registry
 from election.runtime.forks import ProcessLocal
 
-T = TypeVar("T", bound=type)
 _MAX_DESCRIPTION_LENGTH = 200
 _registry: Registry | None = None
 _pending: list[tuple[type, str]] = []  # (class, description) pairs that await a default registry
@@ -47,7 +44,7 @@ def default_registry() -> Registry:
     return use_registry(registry)
 
 
-def distributable(cls: T) -> T:
+def distributable[T: type](cls: T) -> T:
     """Class decorator that registers a class under its name, with its docstring's first line as the description.
 
     Registration is deferred until there is a default registry, so importing the module does not touch the network.

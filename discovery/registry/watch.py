@@ -1,14 +1,12 @@
 """Streams of changes to the known services."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Literal, NamedTuple
 
 from discovery.loggers import guarded_logger
 from discovery.registry.offer import Offer, Provider, Service
 from discovery.remote.auth import KEY_REMEDY
-from discovery.tuples.stream import BoundedStream, E
+from discovery.tuples.stream import BoundedStream, StreamItem
 from discovery.tuples.template import Fields, Template
 
 log = guarded_logger("discovery")
@@ -45,7 +43,7 @@ class ProviderChange(NamedTuple):
     missed: int = 0
 
 
-class OfferWatch(BoundedStream[E]):
+class OfferWatch[E: StreamItem](BoundedStream[E]):
     """Base class of the streams that `ServiceView` feeds."""
 
     def __init__(self, template: Fields, drop: Callable[[Any], object]) -> None:

@@ -3,9 +3,6 @@
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Wakeup(threading.Event):
@@ -27,7 +24,7 @@ class CancelScope:
         self._interrupts: list[Callable[[], object]] = []
         self._canceled = False
 
-    def run(self, operation: Callable[[], T]) -> T:
+    def run[T](self, operation: Callable[[], T]) -> T:
         """Call `operation` with this scope as the target of `on_cancel`."""
         token = _current.set(self)
         try:

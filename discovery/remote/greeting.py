@@ -10,12 +10,9 @@ no extra time, and a faster listener would make an overload worse.
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Message
-
-T = TypeVar("T")
 
 
 @dataclass(kw_only=True)
@@ -52,7 +49,7 @@ class GreetingWait:
         """Wait for the greeting or the key proof."""
         return self.run(lambda seconds: connection.receive(seconds, whole=seconds), timeout)
 
-    def run(self, step: Callable[[float], T], timeout: float) -> T:
+    def run[T](self, step: Callable[[float], T], timeout: float) -> T:
         """Return `step(timeout)`. After a `TimeoutError`, resume the step while the server is worth waiting for."""
         started = self.clock()
         due = started + timeout

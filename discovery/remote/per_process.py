@@ -3,14 +3,11 @@
 import functools
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from election.runtime.forks import ProcessLocal
 
-T = TypeVar("T")
 
-
-def once_per_process(factory: Callable[[], T]) -> Callable[[], T]:
+def once_per_process[T](factory: Callable[[], T]) -> Callable[[], T]:
     """Decorator: like `functools.cache`, but racing threads share one call, and a forked child calls again."""
     state = ProcessLocal(lambda: (threading.Lock(), functools.cache(factory)))
 

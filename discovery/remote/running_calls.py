@@ -8,8 +8,6 @@
 A generator that was opened outside any loan is not tracked, because a subscription may be silent for days.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Collection, Iterator

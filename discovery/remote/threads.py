@@ -10,14 +10,11 @@ import contextvars
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Generic, TypeVar
 
 from discovery.remote.cancellation import CancelScope
 
-T = TypeVar("T")
 
-
-class BlockingOperation(Generic[T]):
+class BlockingOperation[T]:
     """A function that runs on its own thread, starting now. Create it on the event loop that will await it.
 
     Attributes:

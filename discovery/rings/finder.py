@@ -205,9 +205,7 @@ class RingFinger:
     def __repr__(self) -> str:
         return f"<RingFinger {self.hosts!r} port {self.port} primary {self._primary!r}>"
 
-    def _search(
-        self, timeout: float, reasons: list[str], stop: "Stop | None" = None
-    ) -> Generator[RemoteSpace, None, None]:
+    def _search(self, timeout: float, reasons: list[str], stop: "Stop | None" = None) -> Generator[RemoteSpace]:
         """Yield the rings that respond, and append the errors of other hosts to `reasons`."""
         deadline = uptime() + timeout
         probe_timeout = max(0.9 * timeout, 0.01)  # leaves time to report an unresponsive host

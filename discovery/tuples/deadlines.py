@@ -1,18 +1,13 @@
 """A priority queue of deadlines."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Hashable
 from math import inf
-from typing import Generic, TypeVar
-
-T = TypeVar("T", bound=Hashable)
 
 _SPARE_ENTRIES = 64  # so that a small heap is not rebuilt all the time
 
 
-class Deadlines(Generic[T]):
+class Deadlines[T: Hashable]:
     """A heap with at most one deadline per item.
 
     Moving or dropping a deadline leaves a stale heap entry. These are purged once they make up half of the heap, so it

@@ -5,14 +5,12 @@ Both return candidates, oldest first. These are a superset of the matches, so th
 Buckets are `OrderedDict`s, because finding the first item of a plain dict means skipping over all deleted slots.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
 from operator import attrgetter, itemgetter
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from discovery.tuples.template import SCALAR_TYPES, Shape, Stored, Template, hashable, shape
 
@@ -31,8 +29,6 @@ class HasTemplate(Protocol):
     def template(self) -> Template: ...
 
 
-T = TypeVar("T", bound=HasTuple)
-W = TypeVar("W", bound=HasTemplate)
 _UNHASHABLE = object()  # the bucket key for all unhashable values
 _number = attrgetter("number")
 
@@ -46,7 +42,7 @@ FEW_CANDIDATES = 8
 """So few tuples are checked one by one, instead of building another index."""
 
 
-class _Index(Generic[T]):
+class _Index[T: HasTuple]:
     """Tuples by their values in some fields.
 
     A value with a single tuple maps directly to that tuple. Most indexed values are unique, and a dictionary for each
@@ -91,7 +87,7 @@ class _Index(Generic[T]):
         return found
 
 
-class _Table(Generic[T]):
+class _Table[T: HasTuple]:
     """The tuples of one shape, with an index for each field or combination of fields that templates have needed."""
 
     def __init__(self) -> None:
@@ -109,7 +105,7 @@ class _Table(Generic[T]):
         return fields in self.indexes or sum(len(other) > 1 for other in self.indexes) < MAX_COMBINED_INDEXES
 
 
-class TupleIndex(Generic[T]):
+class TupleIndex[T: HasTuple]:
     """Finds tuples by template. A field is indexed the first time a template queries it with a literal."""
 
     def __init__(self) -> None:
@@ -161,7 +157,7 @@ class TupleIndex(Generic[T]):
         return _merged(best)
 
 
-class TemplateIndex(Generic[W]):
+class TemplateIndex[W: HasTemplate]:
     """Finds the waiting requests or listeners that may match a new tuple. Each is indexed by all its literals."""
 
     def __init__(self) -> None:

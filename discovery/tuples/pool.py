@@ -3,16 +3,11 @@
 `concurrent.futures` is unsuitable, because it joins its threads at exit and a hung renewer would block shutdown.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar
 
 from election.runtime.django_pool import returning_pooled_connections
-
-T = TypeVar("T")
 
 MAX_RENEWER_THREADS = 64
 """Maximum concurrent renewer calls per space. Further calls are queued."""
@@ -20,7 +15,7 @@ IDLE_TIMEOUT_SECONDS = 1.0
 """An idle thread exits after this long."""
 
 
-class ThreadPool(Generic[T]):
+class ThreadPool[T]:
     """Thread-safe pool that calls `work(item)` for each item on daemon threads.
 
     A call that hangs delays no other, as long as fewer than `max_threads` calls hang.

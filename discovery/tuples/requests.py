@@ -3,8 +3,6 @@
 Like `Entry`, they subclass the records of `discovery.tuples.state` instead of wrapping them.
 """
 
-from __future__ import annotations
-
 import abc
 import threading
 from collections.abc import Callable

@@ -1,11 +1,9 @@
 """A bounded queue of events, for the event streams of a tuple space and the watches of a registry."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Iterator
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from discovery.errors import BadTime, RequestCanceled, RequestExpired
 from election.durations import Duration, total_seconds
@@ -22,10 +20,7 @@ class StreamItem(Protocol):
     def _replace(self, *, missed: int) -> Self: ...
 
 
-E = TypeVar("E", bound=StreamItem)
-
-
-class BoundedStream(Generic[E]):
+class BoundedStream[E: StreamItem]:
     """A thread-safe, ordered stream of events. Iterate over it, or call `get`.
 
     It buffers up to `limit` events and then drops the oldest, so a slow consumer never blocks the producer. The next

@@ -1,7 +1,5 @@
 """Matching tuples against templates, as in Linda (Gelernter, 1985) and Ruby's Rinda."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

@@ -2,15 +2,12 @@
 
 import weakref
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from election.register import Register
 from election.runtime.overrides import current_fake_machine
 
-T = TypeVar("T")
 
-
-class PerStore(Generic[T]):
+class PerStore[T]:
     """One value for each register, which is built on first use and does not keep the register alive. Thread-safe.
 
     Each fake clock has its own values, because its times mean nothing to another clock.

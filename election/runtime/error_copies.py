@@ -1,9 +1,7 @@
 """Copies an exception from another process without calling its `__init__`, which may not accept its `args`."""
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
-
-E = TypeVar("E", bound=BaseException)
+from typing import Any
 
 
 def arguments_of(error: BaseException) -> tuple[Any, ...]:
@@ -14,7 +12,7 @@ def arguments_of(error: BaseException) -> tuple[Any, ...]:
     return error.args
 
 
-def rebuild_error(error_class: type[E], arguments: Sequence[Any]) -> E:
+def rebuild_error[E: BaseException](error_class: type[E], arguments: Sequence[Any]) -> E:
     """Create an exception as its built-in base class would. That sets fields such as `errno`, but no others."""
     error = error_class.__new__(error_class, *arguments)
     built_in: Any = next(base for base in error_class.__mro__ if base.__module__ == "builtins")

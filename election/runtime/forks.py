@@ -9,11 +9,9 @@ import weakref
 from collections.abc import Callable
 from os import getpid
 from types import MethodType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from election.runtime.loggers import guarded_logger, warn_once
-
-T = TypeVar("T")
 
 log = guarded_logger("election")
 
@@ -33,7 +31,7 @@ _functions: list[Callable[[], object]] = []
 _methods: weakref.WeakKeyDictionary[object, set[Callable[[object], object]]] = weakref.WeakKeyDictionary()
 
 
-class ProcessLocal(Generic[T]):
+class ProcessLocal[T]:
     """State that each process builds for itself, such as a lock, a connection or a thread.
 
         self._connection = ProcessLocal(connect)

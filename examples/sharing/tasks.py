@@ -14,14 +14,11 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from discovery.errors import ConnectionLost
 
 REASSIGN_AFTER_SECONDS = 60.0
 """An unfinished task is reassigned after this long."""
-
-T = TypeVar("T")
 
 
 class Tasks:
@@ -60,7 +57,7 @@ def client(tasks: Tasks) -> None:
         retry(tasks.done, name)
 
 
-def retry(method: Callable[..., T], *args: object) -> T:
+def retry[T](method: Callable[..., T], *args: object) -> T:
     """Retry a call until it succeeds. It may run twice if the server dies, so the method must tolerate that."""
     while True:
         try:

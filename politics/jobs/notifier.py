@@ -1,7 +1,5 @@
 """Wait until a queue may have changed. One listener thread serves all waiting threads."""
 
-from __future__ import annotations
-
 import random
 import threading
 

@@ -11,8 +11,6 @@ seconds), or when it finds nothing from the marks. The job found by that scan is
 mark, so the jobs behind it follow.
 """
 
-from __future__ import annotations
-
 from sqlalchemy import BigInteger, ColumnElement, Select, and_, bindparam, func
 
 from politics.jobs.tables import jobs

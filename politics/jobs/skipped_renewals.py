@@ -5,8 +5,6 @@ without a gap, so trying again may never find the row free. Instead, a renewer s
 waiting in line for these rows. Expiry skips locked rows too, so it cannot overtake a renewal that is waiting.
 """
 
-from __future__ import annotations
-
 import enum
 import time
 from collections import deque

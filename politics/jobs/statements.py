@@ -1,7 +1,5 @@
 """Statement wrappers that cache compiled SQL and emulate `RETURNING`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

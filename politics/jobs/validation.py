@@ -1,7 +1,5 @@
 """Validate and encode a job's data, options and errors for storage."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import datetime, timedelta
@@ -43,7 +41,7 @@ def decoded(text: str, read: Callable[[str], Any] = loads) -> Any:
     """Deserialize job data. Malformed text, such as a hand-edited row, is returned unchanged."""
     try:
         return read(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

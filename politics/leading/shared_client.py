@@ -1,7 +1,5 @@
 """The client side of `Shared`: routes calls to whichever process currently serves the object."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

@@ -1,7 +1,5 @@
 """The server side of `Shared`: accepts calls only while the lease is valid, and tracks connected clients."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping, Sequence
 from typing import Any

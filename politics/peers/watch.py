@@ -36,7 +36,7 @@ def watch(peers: Callable[[], tuple[Peer, ...]], callback: Callable[[PeerChange,
                 try:
                     if not cancelled.is_set():
                         callback(change, peer)
-                except (Exception, SystemExit):  # an exit would only end this thread
+                except Exception, SystemExit:  # an exit would only end this thread
                     log.exception("%s: the watch_peers callback failed", peer.group)
             cancelled.wait(MIN_POLL_SECONDS)
             wake.wait(period)

@@ -8,9 +8,7 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 RunInExecutor = Callable[..., asyncio.Future[Any]]
 
@@ -50,7 +48,7 @@ class _OneCall(Executor):
         self._pool = pool
         self.ended = threading.Event()
 
-    def submit(self, call: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
+    def submit[T](self, call: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
         future = self._pool.submit(call, *args, **options)
         future.add_done_callback(lambda _: self.ended.set())
         return future

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Sequence
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 READY_JOBS_PER_START = 4
 """A round starts one in this many of the ready jobs.
@@ -24,10 +24,7 @@ class ReadyJob(Protocol):
     def only_needs_room(self) -> bool: ...
 
 
-J = TypeVar("J", bound=ReadyJob)
-
-
-class JobRound(NamedTuple, Generic[J]):
+class JobRound[J: ReadyJob](NamedTuple):
     """The next round, and what it leaves to later ones."""
 
     jobs: Sequence[J]
@@ -38,7 +35,7 @@ class JobRound(NamedTuple, Generic[J]):
     """The jobs for later rounds, in their order."""
 
 
-def choose_round(ready: Sequence[J], free_threads: int, max_size: int) -> JobRound[J]:
+def choose_round[J: ReadyJob](ready: Sequence[J], free_threads: int, max_size: int) -> JobRound[J]:
     """Return the next round. Fewer jobs remain after it than were ready, unless there were none.
 
     Args:
@@ -61,7 +58,7 @@ def choose_round(ready: Sequence[J], free_threads: int, max_size: int) -> JobRou
     return JobRound(jobs, room, ready[len(jobs) :])
 
 
-def _round_without_room(ready: Sequence[J], max_size: int) -> JobRound[J]:
+def _round_without_room[J: ReadyJob](ready: Sequence[J], max_size: int) -> JobRound[J]:
     """Read the least overdue jobs, so that the others are still next when a thread becomes free."""
     jobs: list[J] = []
     remaining_count = len(ready)

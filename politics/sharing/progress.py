@@ -77,7 +77,7 @@ def decode_progress(note: object) -> Progress | None:
         return None
     try:
         done = int.from_bytes(b85decode(text), "little")
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         return None
     window = assigned - mark
     if window > WINDOW_ITEMS or done.bit_length() > window:

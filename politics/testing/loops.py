@@ -11,13 +11,10 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Executor
 from contextvars import Context
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from election.clock import Clock
 from politics.testing.turns import WorkerClock
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 
 class ClockSelector(selectors.DefaultSelector):
@@ -59,14 +56,16 @@ class ClockLoop(asyncio.SelectorEventLoop):
             raise RuntimeError("The test has finished")
         super().run_forever()
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe[*Ts](
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
         handle = super().call_soon_threadsafe(callback, *args, context=context)
         self._clock_selector.wakeup.set()
         return handle
 
-    def run_in_executor(self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+    def run_in_executor[T, *Ts](
+        self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
+    ) -> asyncio.Future[T]:
         future = super().run_in_executor(executor, func, *args)
         self._clock_selector.pending_calls += 1
         future.add_done_callback(self._call_finished)

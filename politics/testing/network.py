@@ -1,7 +1,5 @@
 """An in-process network that connects the `StaticQueueWorker`s of a `Rehearsal` to their coordinator."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from typing import Any

@@ -56,7 +56,7 @@ def _is_schedule(value: Any) -> bool:
         return False
     try:
         cron_schedule(expressions, "UTC")
-    except (BadPolicy, ValueError):  # `int` rejects a very long number
+    except BadPolicy, ValueError:  # `int` rejects a very long number
         return False
     return True
 

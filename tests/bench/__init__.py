@@ -5,13 +5,11 @@ or CPU depends on the machine, so it has no aim.
 """
 
 import os
-from typing import TypeVar
 
-T = TypeVar("T")
 TINY = bool(os.environ.get("BENCH_TINY"))
 """Set by `make bench-tiny`, which only checks that every benchmark still runs. Its figures mean nothing."""
 
 
-def sized(full: T, tiny: T) -> T:
+def sized[T](full: T, tiny: T) -> T:
     """Return the size, count or duration to use in this run."""
     return tiny if TINY else full

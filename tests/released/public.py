@@ -25,6 +25,7 @@ import textwrap
 import tomllib
 import typing
 import warnings
+from annotationlib import Format
 from collections.abc import Collection, Iterator
 from inspect import Parameter, Signature
 from pathlib import Path
@@ -61,11 +62,7 @@ IGNORED_METHODS = {
     *("__setstate__", *vars(object)),
 }
 """Special methods that are not part of the API."""
-ANNOTATIONS: dict[str, Any] = {}
-if sys.version_info >= (3, 14):  # annotations may refer to TYPE_CHECKING imports
-    from annotationlib import Format
-
-    ANNOTATIONS = {"annotation_format": Format.FORWARDREF}
+ANNOTATIONS = {"annotation_format": Format.FORWARDREF}
 
 
 def today(part: str, folder: Path, released: Collection[str]) -> Public:

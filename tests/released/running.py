@@ -411,7 +411,7 @@ def beat(stage: Stage) -> None:
         try:
             LeaderScheduler(app, lazy=True).close()
             outcome = "ready"
-        except (ElectionError, ImportError):
+        except ElectionError, ImportError:
             outcome = "refused"
         stage.seen[f"Celery with nonsense for {name}"] = outcome
 

@@ -4,7 +4,6 @@ import contextlib
 import json
 import uuid
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import pytest
 
@@ -12,7 +11,6 @@ from election import Register, StoreUnavailable, open_register
 from election.register import Cell, Hints
 from tests.support.waiting import SOON, until
 
-T = TypeVar("T")
 TIMES = 10
 """How often each client of a race calls `increment`."""
 
@@ -55,7 +53,7 @@ def wait_for_cell(register: Register, name: str = "a") -> Cell:
     return until(lambda: try_read(register, name), "a response")
 
 
-def retry_until_available(call: Callable[[], T]) -> T:
+def retry_until_available[T](call: Callable[[], T]) -> T:
     """Retry `call` until the store responds, and return the result."""
     found: list[T] = []
 

@@ -5,7 +5,6 @@ import os
 import threading
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 DEADLINE = float(os.environ.get("TEST_DEADLINE", "60"))
 """Seconds before a test stops waiting: half of pytest's per-test timeout. `make windows` raises both."""
@@ -16,10 +15,8 @@ SOON = 10.0
 STEADY_TTL = 5.0
 """Seconds of a lease that a test can wait out, but that outlasts a 2 s stall just before its renewal."""
 
-T = TypeVar("T")
 
-
-def until(condition: Callable[[], T], what: object = "", seconds: float = DEADLINE) -> T:
+def until[T](condition: Callable[[], T], what: object = "", seconds: float = DEADLINE) -> T:
     """Poll `condition()` until it returns a truthy value, and return that value.
 
     Args:

@@ -4,8 +4,6 @@ They are the loans of its own thread or asyncio task, and those of enclosing `po
 decides a warning, never who gets a device.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

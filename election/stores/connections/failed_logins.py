@@ -18,7 +18,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TypeVar
 
 from election.clock import uptime
 from election.errors import StoreUnavailable
@@ -41,9 +40,6 @@ REJECTION = re.compile(
 connection."""
 _FAILED_WITHOUT_PASSWORD = re.compile(r'\b(?:Ident|Peer|certificate|GSSAPI|SSPI|"?trust"?) authentication failed', re.I)
 """PostgreSQL's methods that check no password. `pg_hba.conf` may select another method for the next address."""
-
-C = TypeVar("C")
-L = TypeVar("L")
 
 
 def _scope_of(refusal: str, address: str) -> str:
@@ -121,7 +117,9 @@ class LoginGate:
         self._rejections: dict[str, _Rejection] = {}
         """The latest rejection by `_scope_of`, until a login works. Each is a new object, so `is` reveals a change."""
 
-    def log_in(self, latest_login: Callable[[], L], connect: Callable[[L], C], wait_seconds: float, address: str) -> C:
+    def log_in[C, L](
+        self, latest_login: Callable[[], L], connect: Callable[[L], C], wait_seconds: float, address: str
+    ) -> C:
         """Return `connect(latest_login())`. Threads that arrive meanwhile wait up to `wait_seconds` for the outcome.
 
         `address` is the IP address that `connect` uses, or `EVERY_ADDRESS`.
@@ -174,7 +172,7 @@ class _CommandLogins:
         self._refusals: dict[str, str] = {}
         """The permanent error of the first contact, by `_scope_of`. It is raised again instead of connecting."""
 
-    def connect(self, connect: Callable[[], C], address: str) -> C:
+    def connect[C](self, connect: Callable[[], C], address: str) -> C:
         if self._was_accepted:  # a later refusal is an outage
             return connect()
         with self._threads.attempt(COMMAND_WAIT_SECONDS):
@@ -212,7 +210,7 @@ def refusals_are_final() -> bool:
     return _command_logins is not None
 
 
-def connect_unless_refused(server: str, connect: Callable[[], C], *, user: str, address: str = EVERY_ADDRESS) -> C:
+def connect_unless_refused[C](server: str, connect: Callable[[], C], *, user: str, address: str = EVERY_ADDRESS) -> C:
     """Return `connect()`. Within `final_refusals`, raise an earlier refusal instead, if one concerns this login.
 
     Args:

@@ -258,7 +258,7 @@ def _token_from_file(user: Json) -> str:
         token = Path(user["tokenFile"]).read_text().strip()
         if not token:
             raise BadKubeconfig(f"{user['tokenFile']} is empty")
-    except (OSError, BadKubeconfig):
+    except OSError, BadKubeconfig:
         if "token" not in user:
             raise
         token = user["token"]

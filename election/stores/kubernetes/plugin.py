@@ -78,7 +78,7 @@ def run_plugin(plugin: Json, cluster: Json, ca: bytes, last_token: str) -> Crede
         raise StoreUnavailable(f"{subject} failed with exit status {done.returncode}: {reason}")
     try:
         return _parse(done.stdout, plugin["apiVersion"])
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         expected = f"an ExecCredential of {plugin['apiVersion']} with a token, or with a certificate and its key"
         raise StoreUnavailable(f"{subject} did not print {expected}") from None
 

@@ -388,7 +388,7 @@ def repair(setup: Setup, chosen: Version) -> Generator[Round, Sequence[Response]
     return Version(chosen.lineage, chosen.ballot, (Read(),) * setup.servers, snapshots)
 
 
-def rejoin(setup: Setup, value: bytes, chosen: Version) -> Generator[Round, Sequence[Response], None]:
+def rejoin(setup: Setup, value: bytes, chosen: Version) -> Generator[Round, Sequence[Response]]:
     """Make the servers that lost the chosen `value` count again. This does nothing if the register has changed."""
     repaired = yield from repair(setup, chosen)
     # A repaired server counts only after the next write, so write the same value again.

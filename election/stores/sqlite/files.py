@@ -32,7 +32,7 @@ def birth_time(path: Path) -> str:
 
         found = ctypes.create_string_buffer(_STATX_BYTES)
         failed = ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, found)
-    except (ImportError, AttributeError, OSError, TypeError):
+    except ImportError, AttributeError, OSError, TypeError:
         return ""
     (mask,) = struct.unpack_from("=I", found)
     if failed or not mask & _STATX_BTIME:

@@ -19,7 +19,7 @@ def reject_skipped_override(worker: Runnable) -> None:
         return
     try:
         signature(getattr(worker, name)).bind()
-    except (TypeError, ValueError):  # the application's own attribute, such as `process(self, order)`
+    except TypeError, ValueError:  # the application's own attribute, such as `process(self, order)`
         return
     raise BadPolicy(
         f"`politics run` would skip {type(worker).__name__}.{name}(). Move its set-up to __init__ and its clean-up to "

@@ -16,8 +16,6 @@ neither a row nor a job.
 The table never holds more than one tick's calls per schedule. For bucket workers, each bucket is a schedule.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable

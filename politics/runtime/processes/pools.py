@@ -30,7 +30,7 @@ def worker_pids() -> set[int]:
             manager_thread = reference()
             if manager_thread:
                 pids.update(list(manager_thread.processes))
-    except (AttributeError, TypeError):  # these names are private
+    except AttributeError, TypeError:  # these names are private
         return pool_pids()
     return pids
 

@@ -1,7 +1,5 @@
 """Serialization of feed items and results."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

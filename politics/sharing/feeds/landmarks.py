@@ -1,7 +1,5 @@
 """Decides where a new feeder resumes in an iterable, by the items that the previous feeder recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any

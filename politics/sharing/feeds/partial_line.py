@@ -1,7 +1,5 @@
 """Decides whether an unterminated last line is complete, so that half a line is never fed."""
 
-from __future__ import annotations
-
 import glob
 import os
 import time

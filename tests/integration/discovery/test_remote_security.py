@@ -367,7 +367,7 @@ def test_server_survives_random_mutations_of_a_call(server: Server) -> None:
             connection.protocol.send(Kind.CALL, good)  # advance our state as if the valid call had been sent
             connection.sock.sendall(frame)
             connection.receive(0.04)
-        except (OSError, BadMessage):
+        except OSError, BadMessage:
             connection.close()
             until(lambda: not server._connections)  # or closing connections could hit the limit
             connection = raw_connection(server)

@@ -73,7 +73,7 @@ def count_until_caught(breakage: Breakage, limit: int) -> int | None:
                 finally:
                     count += large.steps
                 seed += 1
-        except (InvariantViolation, AssertionError):
+        except InvariantViolation, AssertionError:
             return max(count, 1)
     return None
 

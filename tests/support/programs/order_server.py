@@ -54,7 +54,7 @@ class OrderServer:
         try:
             async with self._new_lock(f"order-{secrets.token_hex(8)}"):
                 await asyncio.sleep(WORK_SECONDS)
-        except (LeadershipLost, NotElected, StoreUnavailable, redis.RedisError):
+        except LeadershipLost, NotElected, StoreUnavailable, redis.RedisError:
             return False
         return True
 

@@ -53,7 +53,7 @@ class Etcd(ServerProcess):
         try:
             with urllib.request.urlopen(f"http://{self.address}/health", timeout=0.5) as answer:
                 return b"true" in answer.read()
-        except (OSError, urllib.error.URLError):
+        except OSError, urllib.error.URLError:
             return False
 
     def control(self, *command: str) -> str:

@@ -79,7 +79,7 @@ async def work(term: Term) -> None:
             await asyncio.wrap_future(ThreadPoolExecutor().submit(wait_in_thread, run, term))
         elif place == "thread":
             await asyncio.to_thread(wait_in_thread, run, term)
-    except (asyncio.CancelledError, LeadershipLost):  # after a blocked loop, the thread may have raised first
+    except asyncio.CancelledError, LeadershipLost:  # after a blocked loop, the thread may have raised first
         await record(run, "canceled")
         if place == "coroutine":  # a long clean-up would hide that nothing waits for a thread
             await asyncio.sleep(LINGER_SECONDS)

@@ -2,7 +2,6 @@
 
 import dataclasses
 import io
-import sys
 import traceback
 import urllib.error
 
@@ -80,9 +79,8 @@ def raise_and_send(error):
 def test_error_that_needs_an_unsendable_attribute_arrives_and_can_be_printed():
     with UpstreamError("http://www.example.com", 404, "Not Found", {}, io.BytesIO()) as error:
         arrived = raise_and_send(error)
-    if sys.version_info >= (3, 11, 7):  # 3.11.2 ignores the failed lookup of `__notes__`, so the class is usable there
-        assert type(arrived) is RemoteError
-        assert arrived.type_name.endswith("UpstreamError")
+    assert type(arrived) is RemoteError
+    assert arrived.type_name.endswith("UpstreamError")
     assert "HTTP Error 404: Not Found" in str(arrived)
     assert "raise_and_send" in "".join(traceback.format_exception(arrived))
 

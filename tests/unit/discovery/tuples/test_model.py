@@ -29,7 +29,7 @@ def matches(template: Any, fields: Any) -> bool:
         return False
     if isinstance(fields, dict):
         return template.keys() == fields.keys() and all(fits(template[key], fields[key]) for key in fields)
-    return all(map(fits, template, fields))
+    return all(map(fits, template, fields, strict=True))
 
 
 def fits(wanted: Any, value: Any) -> bool:

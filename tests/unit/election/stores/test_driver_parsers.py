@@ -104,7 +104,7 @@ def test_url_means_what_it_means_to_its_driver(scheme: str, driver: Callable[[st
         url = random_url(rng, scheme)
         try:
             expected = target(driver(url))
-        except (ValueError, TypeError, psycopg.Error, sqlalchemy.exc.ArgumentError):
+        except ValueError, TypeError, psycopg.Error, sqlalchemy.exc.ArgumentError:
             continue
         if "@" in expected.get("host", "") or re.search(r"[^\d,]", expected.get("port", "")):
             continue  # the driver has misread a password, and could not connect

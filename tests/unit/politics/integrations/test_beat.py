@@ -2,7 +2,6 @@
 
 import calendar
 import random
-import sys
 import threading
 import time
 import uuid
@@ -340,8 +339,7 @@ def test_late_sunset_has_its_own_time(minutes_late):
     assert headers_at(agenda(entries, Position.first(start)), due + minutes_late * 60 * SECOND) == [due]
 
 
-if sys.version_info >= (3, 15):  # solar schedules need ephem, which has no wheel for this version
-    del test_sunsets, test_late_sunset_has_its_own_time
+del test_sunsets, test_late_sunset_has_its_own_time
 
 
 def test_successor_with_a_lagging_clock_is_only_late() -> None:
