@@ -19,7 +19,7 @@ GUIDES = {
     "configuration": "deployment",
     "Django": "web-applications",
     "preload": "web-applications",
-    "cancel": "on-call",
+    "cancel": "troubleshooting",
     "timeout": "failures",
     "logging": "web-applications",
     "politics status": "cli",

@@ -23,15 +23,16 @@ CHECKOUT_NOTE = re.compile(r"^In a checkout, .*?\n\n", re.MULTILINE | re.DOTALL)
 """The paragraph of an API page that stands in for the docstrings, which only the built page shows."""
 SEARCH_BOOST = {
     "Start here": 0.5,
-    "Advanced": 0.5,
+    "Add-ons": 0.5,
     "Reference": 0.25,
-    "Internals": 0.1,
     "Project": 0.2,
 }
 """The weight in search of the pages in a section of the navigation. A guide's is 1."""
 # These pages have "politics" in their titles, so with more weight they would come first for "politics status".
 API_BOOST = 0.02
 README_BOOST = 0.05
+FOR_CONTRIBUTORS = ("CONTRIBUTING.md", "contributing/")
+"""These pages are built, so that links to them work, but are left out of the menu and the search."""
 
 
 class SourceFile(File):
@@ -74,6 +75,8 @@ def _site_file(name: str, config: MkDocsConfig) -> File:
     file = (SourceFile if is_source else File)(name, root, config.site_dir, config.use_directory_urls)
     if is_source:
         file.dest_uri, file.inclusion = f"{name}.html", InclusionLevel.NOT_IN_NAV
+    if name.startswith(FOR_CONTRIBUTORS):
+        file.inclusion = InclusionLevel.NOT_IN_NAV
     file.dest_uri = file.dest_uri.removeprefix("docs/")
     return file
 
@@ -86,6 +89,8 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
         markdown = CHECKOUT_NOTE.sub("", markdown)
     elif page.file.src_uri == "README.md":
         page.meta["search"] = {"boost": README_BOOST}
+    elif page.file.src_uri.startswith(FOR_CONTRIBUTORS):
+        page.meta["search"] = {"exclude": True}
     elif section in SEARCH_BOOST:
         page.meta["search"] = {"boost": SEARCH_BOOST[section]}
     if isinstance(page.file, SourceFile):
@@ -100,7 +105,7 @@ def on_page_content(html: str, page: Page, config: MkDocsConfig, files: Files) -
         file = files.get_file_from_path(path[0])
         return f'<a href="{file.url_relative_to(page.file)}">{path[0]}</a>' if file else path[0]
 
-    return re.sub(r"docs/[\w-]+\.md", link, html) if "/reference/" in page.file.src_uri else html
+    return re.sub(r"(?:docs|contributing)/[\w-]+\.md", link, html) if "/reference/" in page.file.src_uri else html
 
 
 def on_post_page(output: str, page: Page, config: MkDocsConfig) -> None:

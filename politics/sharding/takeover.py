@@ -1,7 +1,7 @@
 """Decides whether a shard's next owner gets `term.takeover`. Pure.
 
 An owner may release a dead worker's shard before it has started the job, for example to a member that has just joined.
-Its record then passes the flag on. See "A shard's job learns of a dead owner" in `docs/proof.md`.
+Its record then passes the flag on. See "A shard's job learns of a dead owner" in `contributing/proof.md`.
 """
 
 from election.lease import LeasePolicy

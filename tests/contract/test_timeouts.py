@@ -1,6 +1,6 @@
 """Every public call that takes a timeout gives up on a silent peer, from one thread and from many.
 
-The rule is under "Timeouts" in docs/lease-reference.md. All calls of a test run at once, so it lasts as long as its
+The rule is under "Timeouts" in docs/store-reference.md. All calls of a test run at once, so it lasts as long as its
 slowest call.
 """
 

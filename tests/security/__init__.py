@@ -1,1 +1,1 @@
-"""Security tests: untrusted input against every network-facing component. See README.md."""
+"""Security tests: untrusted input against every network-facing component. See contributing/security-testing.md."""

@@ -2,7 +2,7 @@
 
 Each server holds one cell per name. `read_state`, `swap`, `create`, `settle` and `repair` are generators that yield a
 `Round` of requests, receive the responses and return the outcome, so they need no sockets or clocks.
-docs/proof-quorum.md defines the terms and proves the protocol correct.
+contributing/proof-quorum.md defines the terms and proves the protocol correct.
 
 A server that has lost its cell may have forgotten a chosen value, so it must not count towards a majority. Its new cell
 therefore gets a new random ID, its *incarnation*, and every cell lists in `seen` the incarnations that its writer knew.

@@ -5,7 +5,7 @@ To avoid that, every writer holds kernel locks that outlive the file: shared loc
 directory. The first offset is derived from the rest of the path, so any ancestor that survives the deletion reveals the
 writer. Containers may share no such ancestor. The second offset is therefore derived from the file's *location*: its
 device and its path from the root of that file system, which are the same in every container. The creator looks for that
-offset in /proc/locks. docs/proof.md has the argument.
+offset in /proc/locks. contributing/proof.md has the argument.
 
 This needs Linux's open file description locks. Elsewhere nothing is proven, and the first election waits.
 """

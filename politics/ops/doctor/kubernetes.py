@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from politics.ops.doctor.findings import MAX_LISTED_NAMES, Finding, advice
 
 MAX_SAFE_TTL_SECONDS = 30.0
-"""An etcd restore is assumed to keep the API servers down for longer than this. See docs/proof.md."""
+"""An etcd restore is assumed to keep the API servers down for longer than this. See contributing/proof.md."""
 
 
 def check_lease_lengths(ttl: float, held: Mapping[str, float]) -> Iterator[Finding]:

@@ -1,4 +1,4 @@
-"""When an isolated run is stopped if its lease is not renewed. Pure. See "Isolated runs" in docs/proof.md."""
+"""When an isolated run is stopped if its lease is not renewed. Pure. See "Isolated runs" in contributing/proof.md."""
 
 from typing import NamedTuple
 

@@ -55,7 +55,7 @@ def test_embedded_worker_uses_the_engine_in_the_applications_loop(engine: Any, t
 
 
 def test_a_jobs_own_guard_rejects_only_an_earlier_attempt_of_that_job(engine: Any, tmp_path: Path) -> None:
-    page = (ROOT / "docs/queue-reference.md").read_text()
+    page = (ROOT / "docs/jobs.md").read_text()
     (snippet,) = re.findall(r"^    job = current_job\(\)\n(?:    .*\n)+", page, re.MULTILINE)
     code = textwrap.dedent(snippet).replace("(...)", '(text(f"UPDATE videos SET public = true WHERE id = {video}"))')
     jobs = Jobs(f"sqlite:///{tmp_path}/jobs.db")

@@ -401,6 +401,6 @@ def test_every_alert_and_reason_has_an_incident_and_a_row_in_the_manual() -> Non
     critical = {reason for reason in Reason if reason.level is Severity.CRITICAL}
     assert set(" ".join(PAGES.values()).split()) == alerts | critical
     row = re.compile(r"^\| `(\w+)` \|", re.MULTILINE)
-    assert set(row.findall((ROOT / "docs/on-call.md").read_text())) == alerts
+    assert set(row.findall((ROOT / "docs/troubleshooting.md").read_text())) == alerts
     reasons = (ROOT / "docs/monitoring-reference.md").read_text().partition("## Reasons")[2].partition("\n## ")[0]
     assert set(row.findall(reasons)) == set(Reason)

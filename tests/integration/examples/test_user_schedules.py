@@ -1,4 +1,4 @@
-"""The code of docs/user-schedules.md, and its reference's sweep, run in a Django application and do what they say."""
+"""The code of docs/user-schedules.md runs in a Django application, and does what the page says."""
 
 import json
 import runpy
@@ -67,9 +67,7 @@ from politics.testing import FakeTerm, Rehearsal
 
 @pytest.fixture(autouse=True)
 def application(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    guide = blocks(ROOT / "docs/user-schedules.md")
-    sweep = blocks(ROOT / "docs/schedule-reference.md", after="### Handle more rows, one-offs and start dates")
-    page = dict(zip(MODULES, [*guide, *sweep], strict=True))
+    page = dict(zip(MODULES, blocks(ROOT / "docs/user-schedules.md"), strict=True))
     (tmp_path / "customers").mkdir()
     for name, code in ({"__init__": ""} | APPLICATION | page).items():
         (tmp_path / f"customers/{name}.py").write_text(code)

@@ -4,7 +4,7 @@
 
 `make simulate` runs it too. It drives the generators in `election/stores/quorum/rules.py`. A request may be delivered
 at any time or never, and its response may be late. The checker tracks what servers really accepted separately from
-what processes believe, and verifies the invariants of docs/proof-quorum.md after every step:
+what processes believe, and verifies the invariants of contributing/proof-quorum.md after every step:
 
 - A ballot in a lineage has one value, and each chosen value was proposed over the previously chosen one. So at most one
   of two swaps on the same version is chosen.
