@@ -2,9 +2,8 @@
 
 The pairs are the constructor's arguments. Up to two more come first, each under a duplicate of the first key:
 
-1. The state (see `state.py`), as a dict. 1.10.0 reads and writes just this form.
+1. The state (see `state.py`), as a dict.
 2. The marks (see `new_fields.py`), as a string with one letter for each argument, and then for each key of the state.
-   1.10.0 keeps the last value of a key, and so ignores them.
 """
 
 import enum

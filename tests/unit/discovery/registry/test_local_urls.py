@@ -28,11 +28,13 @@ def offer(url, **fields):
         ("remote://127.0.0.1:9/other", "remote://192.0.2.7:9/other"),
     ],
 )
-def test_other_hosts_and_older_releases_get_the_providers_address(url, seen):
+def test_other_hosts_get_the_providers_address(url, seen):
     announced = offer(url, scope="network", loopback_id="a")
     properties = announced.properties(b"key", 0)
-    assert announced.from_another_host(HOSTS).service.url == properties["url"] == seen
+    assert announced.from_another_host(HOSTS).service.url == seen
     assert parse(announced.name, properties, b"key", 0) == announced
+    from_2_0_0 = properties | {"url": seen, "for": local_url(url).host}
+    assert parse(announced.name, from_2_0_0, b"", 0) == announced
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,5 @@ def test_rejection_of_a_nested_call_is_not_ours_even_if_it_quotes_our_id() -> No
     assert not was_rejected(received(rejection("spooler", "'spooler' of 'printer' is gone")), "printer")
 
 
-def test_rejection_by_an_older_server_is_recognized_by_its_message() -> None:
-    error = received(NoSuchObject("No object is served as 'printer'"))
-    assert was_rejected(error, "printer")
-    assert not was_rejected(error, "spooler")
+def test_error_that_the_method_has_built_is_no_rejection() -> None:
+    assert not was_rejected(received(NoSuchObject("No object is served as 'printer'")), "printer")
