@@ -10,8 +10,8 @@ from election.stores.memcached import name_index
 from election.stores.memcached import register as memcached
 from election.stores.quorum import register as quorum
 from politics import Scheduler
-from politics.ops.command.leases import ON_TIME_KEY
 from politics.ops.doctor.quorum_repair import copy_missing_cells
+from politics.ops.lock_records import ON_TIME_KEY
 from tests.support.observed_worker import Idle
 from tests.support.registers import client
 from tests.support.servers.memcached import MemcachedStores

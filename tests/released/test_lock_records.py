@@ -30,7 +30,7 @@ from tests.support.waiting import DEADLINE
 def test_once_per_skips_the_command_until_90_percent_of_the_period(store: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ran = record_of(store, "once").at_ms
     for day, status in ((24, 77), (27, 0)):
-        monkeypatch.setattr("politics.cli.lock.wall_ms", lambda day=day: ran + day * 86_400_000)
+        monkeypatch.setattr("politics.cli.lock.records.wall_ms", lambda day=day: ran + day * 86_400_000)
         assert politics("lock", "once", "--once-per", "28d", "--store", store, "--", "true").status == status
 
 

@@ -32,7 +32,7 @@ def duration(
 
 def parse_period(value: str | float) -> float:
     """Parse a duration, which must be shorter than the lifetime of a lock's record."""
-    from politics.ops.command.leases import MAX_PERIOD_SECONDS  # imported late, because most commands use no locks
+    from politics.ops.lock_records import MAX_PERIOD_SECONDS  # imported late, because most commands use no locks
 
     parse = duration(0.001, MAX_PERIOD_SECONDS)
     return parse(value)

@@ -75,7 +75,7 @@ def test_overwritten_or_missing_package_is_named(tmp_path: Path, name: str) -> N
 ABANDONED = """
 import os, politics
 from election.clock import SystemClock
-from politics.ops.command.process_group import RunningCommand
+from politics.cli.child.process_group import RunningCommand
 assert ".zip" in politics.__file__ and politics.TokenWorker
 RunningCommand(["sleep", "99"], os.environ, SystemClock().now() + 99)
 os._exit(0)

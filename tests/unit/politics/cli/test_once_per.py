@@ -5,8 +5,8 @@ import pytest
 from election import Lock
 from election.locks.rules import DUE_KEY, LAST_SUCCESS_KEY, inherited_metadata
 from election.record import Record, State
-from politics.cli import lock
-from politics.ops.command.leases import is_unused, metadata_after_success, ran_within
+from politics.cli.lock import records
+from politics.ops.lock_records import is_unused, metadata_after_success, ran_within
 from tests.support.commands import politics
 
 PERIOD = 60
@@ -80,15 +80,15 @@ def test_record_with_a_due_time_can_be_forgotten():
 @pytest.mark.parametrize("options", [[], ["--hold", "0.01"]], ids=["plain", "hold"])
 def test_command_runs_at_the_next_tick_after_a_wait(options, monkeypatch, request):
     name, store = request.node.name, "memory://waited"
-    acquire = lock._LockedRun.acquire
+    init = records.RunRecords.__init__
 
     def run(requested, wait):
-        def acquire_late(self, *arguments):
+        def request_earlier(self, *arguments, **options):
+            init(self, *arguments, **options)
             self._started -= wait
-            return acquire(self, *arguments)
 
-        monkeypatch.setattr(lock, "wall_ms", lambda: ms(requested + wait))
-        monkeypatch.setattr(lock._LockedRun, "acquire", acquire_late)
+        monkeypatch.setattr(records, "wall_ms", lambda: ms(requested + wait))
+        monkeypatch.setattr(records.RunRecords, "__init__", request_earlier)
         return politics("lock", name, "--store", store, "--once-per", "1m", *options, "--", "true").status
 
     assert [run(0, 15), run(0, 16), run(40, 0)] == [0, 77, 77]

@@ -1,22 +1,18 @@
 """Runs a command in a dedicated process group that is killed at a deadline."""
 
 import contextlib
-import errno
 import glob
 import os
-import re
-import shutil
 import signal
 import threading
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from election.clock import SystemClock
+from politics.cli.child.spawn import spawn
 from politics.runtime.processes import watchdog
 from politics.runtime.processes.deadline_guard import DeadlineGuard
 
-_EMPTY_NAME_HINT = "its name is empty. Check for an unset shell variable"
-_SHELL_BUILTINS = {"cd", "export", "source", ".", "ulimit", "umask", "set", "exec", "if", "for", "while", "(", "{"}
 CLEANUP_SIGNALS = {"SIGTERM": 1.0, "SIGKILL": 0.1}
 """Signals for processes that the command leaves behind, and the seconds to wait after each."""
 _BROADCAST_SIGNALS = {"SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGKILL", "SIGCONT"}
@@ -76,7 +72,7 @@ class RunningCommand:
         try:
             if SystemClock().now() >= deadline:  # this process or the host was paused
                 raise TimeoutError("The deadline passed before the command could start")
-            self.group = _start(command, environment, self._mask)
+            self.group = spawn(command, environment, self._mask)
             self._groups = {self.group}  # and those that the command creates; see `_find_groups`
             self._status: int | None = None  # set once `poll` has reaped the command's own process
             self._next_scan = 0.0  # when `poll` next calls `_find_groups`
@@ -246,58 +242,6 @@ def _signal(group: int, signum: int) -> bool:
     except OSError:
         return False
     return True
-
-
-def check_executable(program: str) -> None:
-    """Raise FileNotFoundError if `program` is missing, or PermissionError if it is not executable."""
-    if not program:
-        raise FileNotFoundError(errno.ENOENT, _EMPTY_NAME_HINT)
-    if shutil.which(program) is None:
-        paths = [program] if "/" in program else [os.path.join(place, program) for place in os.get_exec_path()]
-        code = errno.EACCES if any(map(os.path.exists, paths)) else errno.ENOENT
-        raise OSError(code, os.strerror(code))
-
-
-def _start(command: Sequence[str], environment: Mapping[str, str], mask: Iterable[int]) -> int:
-    """Start a command in a new process group and return its pid. Raises OSError on failure.
-
-    As with flock(1), a script without a shebang runs under `sh`.
-    """
-
-    def spawn(program: str, argv: list[str]) -> int:
-        # Python ignores these two signals, which other programs do not expect.
-        defaults = [signal.SIGPIPE, signal.SIGXFSZ]
-        return os.posix_spawnp(program, argv, environment, setpgroup=0, setsigmask=mask, setsigdef=defaults)
-
-    if not command[0]:
-        raise FileNotFoundError(errno.ENOENT, _EMPTY_NAME_HINT)
-    try:
-        return spawn(command[0], list(command))
-    except OSError as exc:
-        path = shutil.which(command[0])
-        if path is None or exc.errno not in (errno.ENOENT, errno.ENOEXEC):
-            raise
-        with open(path, "rb") as file:
-            header = file.read(256)
-        if exc.errno == errno.ENOENT and header.startswith(b"#!"):
-            shebang = header.removeprefix(b"#!").partition(b"\n")[0].strip(b" ")
-            missing = os.fsdecode(shebang.partition(b" ")[0])
-            raise FileNotFoundError(exc.errno, f"the interpreter {missing!r} in its first line was not found") from exc
-        if exc.errno == errno.ENOENT or b"\0" in header:  # a binary for another platform
-            raise
-        return spawn("/bin/sh", ["sh", path, *command[1:]])
-
-
-def explain_start_error(program: str, exc: OSError) -> str:
-    """Explain why the command named `program` could not be started.
-
-    The usual causes are shell syntax, and cron's `PATH` being shorter than a login shell's.
-    """
-    if program in _SHELL_BUILTINS or re.search(r"^\w+=|\s", program):
-        return f"{exc.strerror}. To run it in a shell, use: -- bash -o pipefail -c 'COMMAND'"
-    if isinstance(exc, FileNotFoundError) and program and "/" not in program:
-        return f"not found in $PATH: {':'.join(os.get_exec_path())}"
-    return str(exc.strerror)
 
 
 def _open_terminal() -> int | None:
