@@ -66,7 +66,9 @@ class RunningCommand:
         # 3. Start the command, arm the watchdog and hand over the terminal. Until then Ctrl-Z would stop us instead of
         # the command, so it is only noted in `stops`.
         stops: list[int] = []
-        previous_handler = signal.signal(signal.SIGTSTP, lambda signum, _: stops.append(signum))
+        previous_handler = signal.getsignal(signal.SIGTSTP)
+        if previous_handler is not signal.SIG_IGN:  # if our caller ignores it, the command must too
+            signal.signal(signal.SIGTSTP, lambda signum, _: stops.append(signum))
         if signal.SIGTSTP not in self._mask:  # it stays blocked if our caller had blocked it
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTSTP})
         try:

@@ -6,6 +6,7 @@ import re
 import shutil
 import signal
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 
 _EMPTY_NAME_HINT = "its name is empty. Check for an unset shell variable"
 _SHELL_BUILTINS = {"cd", "export", "source", ".", "ulimit", "umask", "set", "exec", "if", "for", "while", "(", "{"}
@@ -24,8 +25,13 @@ def check_executable(program: str) -> None:
 def spawn(command: Sequence[str], environment: Mapping[str, str], mask: Iterable[int]) -> int:
     """Start a command in a new process group and return its pid. Raises OSError on failure.
 
-    As with flock(1), a script without a shebang runs under `sh`.
+    As with flock(1), a script without a shebang runs under `sh`, and the command gets our caller's locale and sockets.
     """
+    environment = _with_callers_locale(environment)
+    if environment.get("LISTEN_PID") == str(os.getpid()):
+        # systemd's sockets are for the process that this names. Only a wrapper can know the command's pid in advance.
+        check_executable(command[0])
+        command = ["/bin/sh", "-c", 'unset LISTEN_PIDFDID; LISTEN_PID=$$; exec "$@"', "sh", *command]
 
     def start(program: str, argv: list[str]) -> int:
         # Python ignores these two signals, which other programs do not expect.
@@ -49,6 +55,20 @@ def spawn(command: Sequence[str], environment: Mapping[str, str], mask: Iterable
         if exc.errno == errno.ENOENT or b"\0" in header:  # a binary for another platform
             raise
         return start("/bin/sh", ["sh", path, *command[1:]])
+
+
+def _with_callers_locale(environment: Mapping[str, str]) -> Mapping[str, str]:
+    """Undo Python's change of `$LC_CTYPE`, which it sets to UTF-8 if it starts in the C locale, as under cron."""
+    try:
+        started_with = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
+    except OSError:  # only Linux keeps the original
+        return environment
+    restored = {name: value for name, value in environment.items() if name != "LC_CTYPE"}
+    for variable in started_with:
+        name, _, value = variable.partition("=")
+        if name == "LC_CTYPE":
+            restored[name] = value
+    return restored
 
 
 def explain_start_error(program: str, exc: OSError) -> str:
