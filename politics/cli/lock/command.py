@@ -104,7 +104,8 @@ QuietOption = Annotated[
     bool,
     typer.Option(
         "--quiet",
-        help="Print nothing if the lock is held or COMMAND is skipped. The history does not show the reason either.",
+        help="Print nothing if the lock is held or COMMAND is skipped, unless an earlier period's run still holds it. "
+        "The history does not show the reason either.",
     ),
 ]
 
