@@ -1,7 +1,8 @@
 """An in-process network that connects the `StaticQueueWorker`s of a `Rehearsal` to their coordinator."""
 
 import threading
-from collections.abc import Mapping
+import weakref
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from election import LeasePolicy
@@ -11,36 +12,25 @@ from politics.sharing.connections import LocalConnection
 from politics.sharing.consumer import CoordinatorLost, CoordinatorRefused
 from politics.sharing.coordinator import Endpoint, FinishedItems
 from politics.sharing.item_term import SessionLease, session_validity_seconds
-from politics.testing.turns import WorkerClock
+
+_networks: weakref.WeakValueDictionary[str, InProcessNetwork] = weakref.WeakValueDictionary()
+"""Every worker's network, by address."""
 
 
 class InProcessNetwork:
-    """Replaces `Network` for workers that share one process. See `Network` for the remaining arguments.
+    """Replaces `Network` under a fake clock. `is_paused` tells whether the test has paused this worker."""
 
-    Args:
-        peers: every worker's network, by address. This one adds itself.
-        clock: the fake clock, which tracks paused workers.
-    """
-
-    def __init__(
-        self,
-        peers: dict[str, InProcessNetwork],
-        clock: WorkerClock,
-        endpoint: Endpoint,
-        _clock: Clock,
-        policy: LeasePolicy,
-    ) -> None:
+    def __init__(self, endpoint: Endpoint, clock: Clock, policy: LeasePolicy, is_paused: Callable[[], bool]) -> None:
         self.address = f"near://{id(self)}"
-        self.owner = clock.starting
         self.endpoint = endpoint
         self.clock = clock
         self.policy = policy
-        self._peers = peers
-        peers[self.address] = self
+        self.is_paused = is_paused
+        _networks[self.address] = self
 
     def connect(self, address: str) -> PausableConnection:
         """Connect to the coordinator at `address`. Raise `CoordinatorLost` if there is none."""
-        remote = self._peers.get(address)
+        remote = _networks.get(address)
         if remote is None:
             raise CoordinatorLost(f"No worker at {address}")
         if remote.endpoint.coordinator is None:
@@ -48,7 +38,8 @@ class InProcessNetwork:
         return PausableConnection(remote, remote.endpoint.coordinator)
 
     def close(self) -> None:
-        self._peers.pop(self.address, None)
+        """Make this worker unreachable."""
+        _networks.pop(self.address, None)
 
 
 class PausableConnection(LocalConnection):
@@ -83,7 +74,7 @@ class PausableConnection(LocalConnection):
         """Return the time at which the request is sent. Raise `CoordinatorLost` if the other worker is paused."""
         clock = self._remote.clock
         sent_at = clock.now()
-        if clock.is_paused(self._remote.owner):
+        if self._remote.is_paused():
             clock.wait(threading.Event(), self._remote.policy.renew_every)
             raise CoordinatorLost("The coordinator is not responding")
         return sent_at
