@@ -12,17 +12,17 @@ from tests.support.processes import ROOT, running
 from tests.support.waiting import until
 
 README = (ROOT / "README.md").read_text()
-PROGRAMS = {"politics": [sys.executable, "-m", "politics"], "python": [sys.executable]}
-ANNOUNCED_NAME = re.compile(r'(group = "|Scheduler\("|app="|distributed://)\w+')
+FILES = dict(re.findall(r"`([\w.]+\.py)`:\n\n```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL))
+PROGRAMS = {"python": [sys.executable]} | {name: [sys.executable, "-m", name] for name in ("politics", "gunicorn")}
+ANNOUNCED_NAME = re.compile(r'(group = "|Scheduler\("|leading\("|app="|distributed://)\w+')
 
 
 @pytest.fixture
 def paste(programs, tmp_path, monkeypatch):
     """Save the README's files in an empty directory, and return a function that starts one of its commands."""
-    files = re.findall(r"`(\w+\.py)`:\n\n```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
-    assert len(files) == README.count("```python")
+    assert len(FILES) == README.count("```python")
     suffix = secrets.token_hex(4)  # the reader's own copies may be running, and would meet ours over mDNS
-    for name, code in files:
+    for name, code in FILES.items():
         (tmp_path / name).write_text(ANNOUNCED_NAME.sub(rf"\g<0>-{suffix}", code))
     monkeypatch.chdir(tmp_path)
     for name in ("XDG_STATE_HOME", "HOME"):  # the directory of local://, on Linux and on macOS
@@ -71,7 +71,7 @@ def check_worker_leads_and_status_shows_it(paste, programs):
 
 
 def check_scheduler_runs_its_job(paste):
-    scheduler = paste("politics run shop.py --store local://")
+    scheduler = paste("politics run billing.py --store local://")
     until(lambda: any(line.strip() == "billing" for line in scheduler.lines), "the job's output")
 
 

@@ -1,6 +1,7 @@
 """The README's examples run as pasted on one host. `tests/integration/platforms` repeats these tests elsewhere."""
 
 import re
+import signal
 
 import pytest
 
@@ -24,6 +25,15 @@ def test_scheduler_runs_its_job(paste):
     readme.check_scheduler_runs_its_job(paste)
 
 
+def test_standby_takes_over_the_task(paste):
+    command = "POLITICS_STORE=local:// python payments.py"
+    leader = paste(command)
+    leader.line("looking for payments")
+    standby = paste(command)
+    leader.popen.send_signal(signal.SIGINT)
+    standby.line("looking for payments")
+
+
 def test_lock_is_taken(paste):
     status, output = paste("POLITICS_STORE=local:// python stocktake.py").result()
     assert status == 0
@@ -32,8 +42,8 @@ def test_lock_is_taken(paste):
 
 def test_pasted_programs_share_no_name_with_the_readers_copies(paste, tmp_path):
     pasted = "".join(path.read_text() for path in tmp_path.glob("*.py"))
-    original_name = re.compile(r'["/](mailer|shop|office)["/]')
-    assert set(original_name.findall(readme.README)) == {"mailer", "shop", "office"}
+    original_name = re.compile(r'["/](mailer|shop|payments|office)["/]')
+    assert set(original_name.findall(readme.README)) == {"mailer", "shop", "payments", "office"}
     assert original_name.findall(pasted) == []
 
 

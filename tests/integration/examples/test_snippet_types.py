@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import ROOT
+from tests.support.readme import FILES
 
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
 HEADER = "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-decorators"
@@ -27,6 +28,7 @@ def test_snippets_pass_mypy(tmp_path: Path) -> None:
             (tmp_path / f"{page.stem.replace('-', '_')}_{line}.py").write_text(padded)
     assert len([*tmp_path.iterdir()]) > 40
     shutil.copy(ROOT / "examples/web/fastapi_shop.py", tmp_path)  # the testing guide imports it
+    (tmp_path / "billing.py").write_text(FILES["billing.py"])  # the README's gunicorn.conf.py imports it
     (tmp_path / "unknown_name.py").write_text("from politics import ServiceNotFund\n")
 
     command = [sys.executable, "-m", "mypy", *sorted(map(str, tmp_path.glob("*.py")))]
