@@ -58,7 +58,7 @@ redis+sentinel://user:password@HOST:1,HOST:2/x/2 rediss+sentinel://HOST:1,HOST:2
 NON_LITERAL = "..."
 """Stands for a default that is not a simple literal."""
 IGNORED_METHODS = {
-    *("__annotate__", "__del__", "__getattr__", "__getnewargs__", "__post_init__", "__replace__", "__setattr__"),
+    *("__annotate_func__", "__del__", "__getattr__", "__getnewargs__", "__post_init__", "__replace__", "__setattr__"),
     *("__setstate__", *vars(object)),
 }
 """Special methods that are not part of the API."""

@@ -138,6 +138,15 @@ def test_canceled_job_is_not_known_to_have_ended(load):
         Group("job", store=load("abandoned_job")).cancel(wait=0)
 
 
+@written_since("2.0.0")
+def test_job_that_outlasted_a_shutdown_is_rerun_without_counting_a_crash(release, fake_store, fake_clock):
+    load_sample(fake_store, release, "shutdown")
+    terms = []
+    TokenWorker(group="job", iteration_length=600).start(terms.append)
+    fake_clock.advance(30)
+    assert [(term.iteration, term.attempt, term.takeover) for term in terms] == [(1, 1, True)]
+
+
 @written_since("0.3.0")
 @pytest.mark.parametrize("group", ["retried", "crashed"])
 def test_attempts_continue_after_two_failures(store, group):

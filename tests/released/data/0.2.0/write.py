@@ -124,8 +124,8 @@ def feeds() -> None:
     with feed("clicks", lines("clicks.txt", 1), store=STORE, lease_ttl=0.5):
         clicks = items("clicks", store=STORE, lease_ttl=0.5)
         for number, _ in enumerate(clicks, 1):
+            clicks.done()
             if number == 8:
-                clicks.done()
                 break
 
 

@@ -120,7 +120,8 @@ def memcached():
 
 def dead_letter():
     """Finish a feed whose item 3 is dead-lettered."""
-    with feed("numbers", lambda: range(5), attempts=1, **FEED) as offered:
+    incomplete = getattr(sys.modules["politics"], "FeedIncomplete", ())  # raised since 2.0.0
+    with contextlib.suppress(incomplete), feed("numbers", lambda: range(5), attempts=1, **FEED) as offered:
         numbers = items(offered)
         for number in numbers:
             with numbers:
@@ -136,8 +137,8 @@ def query():
     with feed("orders", source, **FEED):
         orders = items("orders", **FEED)
         for batch in orders:
+            orders.done()
             if batch[-1][0] == 4:
-                orders.done()
                 break
 
 
