@@ -9,7 +9,6 @@ from tests.simulation.ledger.hosts import play
 from tests.simulation.ledger.judge import judge
 from tests.simulation.ledger.plans import JOBS, plan_for
 from tests.simulation.ledger.report import describe, shorten
-from tests.simulation.ledger.story import Story
 
 STEPS_PER_SEED = 2000
 """A plan takes about a second."""
@@ -17,16 +16,12 @@ QUICK_SEEDS = len(JOBS)
 """`test_ledger.py` has played the seeds below this."""
 
 
-def play_seed(seed: int) -> Story:
-    return play(plan_for(seed))
-
-
 def main(steps: int, first_seed: int) -> None:
     """Print a summary. If a promise was broken, print the first such story, shortened, and exit with status 1."""
     first_seed = first_seed or QUICK_SEEDS
     seeds = range(first_seed, first_seed + max(1, steps // STEPS_PER_SEED))
     with ProcessPoolExecutor() as pool:
-        stories = list(pool.map(play_seed, seeds))
+        stories = list(pool.map(play, map(plan_for, seeds)))
     verdicts = [judge(story) for story in stories]
 
     runs = sum(len(story.ledger) for story in stories)
