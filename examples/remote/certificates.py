@@ -16,7 +16,7 @@ NEW = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "
 
 def make_authority(directory: Path) -> None:
     """Create the public `ca.pem` and the secret `ca.key`."""
-    purpose = ["-addext", "keyUsage=critical,keyCertSign"]  # store connections require this since Python 3.13
+    purpose = ["-addext", "keyUsage=critical,keyCertSign"]  # clients such as requests and httpx require this
     _openssl(directory, *NEW, *purpose, "-subj", "/CN=Example CA", "-keyout", "ca.key", "-out", "ca.pem")
 
 

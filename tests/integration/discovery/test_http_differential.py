@@ -74,7 +74,7 @@ class Echo(BaseHTTPRequestHandler):
 def site(tmp_path_factory):
     """Yield a registry, its providers' URLs by service name, another server's URL, and the CA."""
     folder = tmp_path_factory.mktemp("tls")
-    make_certificates(folder)
+    make_certificates(folder, strict=True)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(folder / "server.pem", folder / "server.key")
     with contextlib.ExitStack() as stack:
@@ -94,7 +94,6 @@ def site(tmp_path_factory):
 def make_client(kind, registry, ca, **options):
     if library := {"httpx": httpx, "httpx2": httpx2}.get(kind):
         context = ssl.create_default_context(cafile=ca)
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         transport = Transport(registry, library.HTTPTransport(verify=context), **options)
         return library.Client(transport=transport, follow_redirects=True)
     session = ServiceSession(registry, **options)
