@@ -126,7 +126,8 @@ def test_url_without_a_safe_translation_is_rejected(url: str, keyword: str) -> N
 def test_unknown_scheme_lists_every_supported_one() -> None:
     with pytest.raises(BadStoreURL) as caught:
         open_register("mongodb://localhost")
-    assert [scheme for scheme in ADAPTERS if f" {scheme}://" not in str(caught.value)] == []
+    assert {f"{scheme}://" for scheme in ADAPTERS} <= set(str(caught.value).replace(",", " ").split())
+    assert max(map(len, str(caught.value).splitlines())) <= 80
 
 
 def mysql_clients(url: str) -> list[Any]:
