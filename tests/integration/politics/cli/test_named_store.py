@@ -174,6 +174,14 @@ def test_local_is_the_file_that_earlier_releases_used_by_default(tmp_path):
         assert not Lock("stock", store="local://?prefix=staging").locked()
 
 
+@pytest.mark.parametrize("options", ["", "?prefix=staging"])
+def test_status_prints_the_file_behind_local(options):
+    url = f"local://{options}"
+    assert politics("lock", "report", "--store", url, "--", "true").status == 0
+    assert local_file_url() + options in politics("status", "--store", url).out
+    assert local_file_url() + options in politics("status", POLITICS_STORE=url).out
+
+
 @pytest.mark.parametrize("url", ["local:", "local://leases.db", "local:///var/lib/leases.db", "local://?prefix="])
 def test_local_takes_no_path(url):
     with pytest.raises(BadStoreURL):
