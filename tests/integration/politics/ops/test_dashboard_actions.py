@@ -117,6 +117,46 @@ def test_cancel_is_refused_once_its_run_has_ended(shop, register, open_page, tmp
     expect(job.locator("summary")).to_be_focused()  # its Cancel button has gone
 
 
+def test_hand_over_is_refused_once_its_run_has_ended(shop, register, open_page, tmp_path):
+    def current_term():
+        (lease,) = export.status().leases
+        return lease.running and lease.fence
+
+    export = Group("shop/export", store=register)
+    export.trigger()
+    first = until(current_term)
+    page = open_page()
+    job = expanded(page, "shop/export")
+    job.get_by_role("button", name="Hand over").click()
+    expect(page.locator("#question")).to_contain_text("the run of shop/export")
+    export.trigger()
+    (tmp_path / "end").touch()
+    until(lambda: current_term() not in (False, first))
+    assert "nothing was done" in confirm(page)
+    assert not look(register, "shop/export").asked
+
+    expect(job.locator(".last")).to_contain_text("done")
+    expect(job.locator(".state")).to_have_text("running")
+    job.get_by_role("button", name="Hand over").click()
+    assert "Asked" in confirm(page)
+    expect(job.locator(".runs tr.interrupted")).to_have_count(1)
+
+
+def test_run_now_waits_for_a_worker_that_has_stopped(make_stage, old_store, open_page):
+    stage = make_stage(old_store, group=f"hourly {os.getpid()}", iteration_length=3600.0, seconds=0.0, lease_ttl=60.0)
+    (worker,) = stage.start()
+    stage.wait("slot")
+    worker.send(signal.SIGTERM)
+    worker.wait()
+    name = stage.options["group"]
+    page = open_page(name)
+    job = expanded(page, name)
+    expect(job.locator(".state")).to_have_text("no leader")
+    job.get_by_role("button", name="Run now").click()
+    assert "No worker" in confirm(page)
+    expect(job.locator(".pending")).to_have_text("trigger pending")
+
+
 def test_pending_retry_can_be_canceled_and_a_second_trigger_is_not_claimed(shop, register, open_page):
     page = open_page()
     job = expanded(page, "shop/bill")
@@ -132,7 +172,8 @@ def test_pending_retry_can_be_canceled_and_a_second_trigger_is_not_claimed(shop,
     for _ in range(2):
         job.get_by_role("button", name="Run now").click()
         answers.append(confirm(page))
-    assert ["Triggered" in answer for answer in answers] == [True, False]
+    assert not any("Triggered" in answer for answer in answers)
+    assert "No worker" in answers[0]
     assert "pending" in answers[1]
 
 

@@ -14,6 +14,7 @@ from politics.jobs import Queue
 from politics.jobs.admin import JobAdmin
 from politics.jobs.database import Database
 from politics.ops.dashboard import sources
+from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.app import Dashboard
 from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.server import serving
@@ -68,6 +69,30 @@ def test_incident_ends_when_its_queue_is_no_longer_listed(tmp_path: Path) -> Non
         assert queues_with_problems() == ["invoices", "letters"]
         admin.pause("letters", False)
         assert queues_with_problems() == ["invoices"]
+
+
+def test_retry_clears_the_alarm_although_a_canceled_job_stays_dead(tmp_path: Path) -> None:
+    def shown() -> tuple[list[str], list[int], int]:
+        poll()
+        page = json.loads(parts.since(0)[1])["parts"]
+        alarms = [incident["text"] for incident in page["jobs wrong"]]
+        return alarms, [letter["job"] for letter in page["jobs letters"]], page["jobs queues"][0]["dead"]
+
+    parts = PageParts()
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with Queue(url, "letters", retries=0) as queue, contextlib.closing(Database(url)) as database:
+        admin = JobAdmin(database)
+        poll = sources.job_poller(parts, admin)
+        queue.put("Ann")
+        job = queue.claim(DEADLINE)
+        assert job
+        with job:
+            raise ValueError("no stamps")
+        queue.put("Bob")
+        assert admin.cancel(2)
+        assert shown() == (["1 job failed permanently."], [1], 2)
+        Actions(None, admin).do("retry jobs", "letters")
+        assert shown() == ([], [], 1)
 
 
 def test_history_has_an_error_that_is_not_utf_8(

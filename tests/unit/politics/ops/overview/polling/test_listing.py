@@ -5,13 +5,15 @@ from dataclasses import replace
 import pytest
 
 from election import StoreUnavailable
+from election.cell import LeaseCell
 from election.locks.rules import SHARERS_KEY
-from election.record import decode
+from election.record import State, decode
 from election.register import PagedNames
 from election.stores.memory import MemoryRegister
 from politics.ops.overview.polling import listing
 from politics.ops.overview.polling.groups import GroupPoller
 from politics.peers.peer import Peer
+from politics.sharding.balance import Owner
 from tests.support.old_stores import age_store
 from tests.support.overview import leave_locks
 
@@ -145,3 +147,29 @@ def test_released_locks_stay_hidden_after_a_restart(store, monkeypatch, note):
     assert groups(poller_of(store).poll()) == ["recent"]
     (named,) = GroupPoller(store, "", ["order-3"], list).poll()
     assert named.lease.state == "restored"
+
+
+def write(store, name, state, note):
+    cell = LeaseCell(store, name)
+    found = store.read(name)
+    version = found and found.version
+    assert cell.swap(cell.record(1, state, ttl=60.0, note=note, before=None, over=version), version)
+
+
+@pytest.mark.parametrize("order", [range(6), range(5, -1, -1)], ids=["first shard first", "last shard first"])
+def test_shards_are_never_groups_during_their_first_elections(order):
+    store = MemoryRegister()
+    poller = GroupPoller(store, "", [], list)
+    for shard in order:
+        write(store, f"index/{shard}", State.VACANT, {})
+    assert poller.poll() == []
+    for shard in order:
+        write(store, f"index/{shard}", State.HELD, Owner("a", shards=6).note)
+        assert [row.group for row in poller.poll()] == ["index"]
+
+
+def test_numbered_lease_that_is_no_shard_is_a_group():
+    store = MemoryRegister()
+    write(store, "order/17", State.VACANT, {})
+    write(store, "order/17", State.HELD, {})
+    assert [row.group for row in poller_of(store).poll()] == ["order/17"]
