@@ -2,22 +2,17 @@
 
 import contextlib
 import math
-import os
 import queue
 import signal
 import socket
-import threading
 from typing import Any
 
 from election.clock import uptime
-from election.runtime.forks import call_after_fork
+from election.runtime.signals import DUPLICATE_SIGNAL_SECONDS, restore_in_children
 
-DUPLICATE_SIGNAL_SECONDS = 1.0
 _MAX_SOCKET_TIMEOUT_SECONDS = 3600.0  # a socket rejects an infinite timeout
 _active_queues: list["SignalQueue"] = []
 """The queues that currently handle signals, outermost first."""
-_forking = threading.local()
-"""`blocked`: the signals that this thread has blocked for the duration of its fork."""
 
 
 class SignalQueue:
@@ -125,22 +120,8 @@ def _restore_after_fork() -> None:
         _active_queues.pop()._restore()
 
 
-def _block_signals() -> None:
-    """Keep signals pending in a new child until its handlers are restored. A pool may terminate it immediately."""
-    handled = {number for active in _active_queues for number in active._signals}
-    if handled:
-        already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, handled)
-        _forking.blocked = handled - already_blocked
+def _handled_signals() -> set[int]:
+    return {number for active in _active_queues for number in active._signals}
 
 
-def _unblock_signals() -> None:
-    """Undo `_block_signals` after a fork, in the parent and in the child."""
-    blocked = getattr(_forking, "blocked", None)
-    _forking.blocked = None  # this thread's next fork may block nothing
-    if blocked:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
-
-
-call_after_fork(_restore_after_fork)
-if hasattr(os, "register_at_fork"):  # in the child, this hook runs after those of `call_after_fork`
-    os.register_at_fork(before=_block_signals, after_in_parent=_unblock_signals, after_in_child=_unblock_signals)
+restore_in_children(_handled_signals, _restore_after_fork)

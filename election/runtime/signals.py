@@ -1,0 +1,35 @@
+"""What all of our signal handlers share."""
+
+import os
+import signal
+import threading
+from collections.abc import Callable
+
+from election.runtime.forks import call_after_fork
+
+DUPLICATE_SIGNAL_SECONDS = 1.0
+"""The same signal within this time counts once, because a service manager and `uv run` may both send it."""
+
+
+def restore_in_children(handled: Callable[[], set[int]], restore: Callable[[], object]) -> None:
+    """Call `restore` in each forked child, and keep the `handled` signals pending until it has.
+
+    Otherwise a child would miss a signal that arrives first, and a pool may terminate its child immediately.
+    """
+    forking = threading.local()
+
+    def block() -> None:
+        numbers = handled()
+        if numbers:
+            already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+            forking.blocked = numbers - already_blocked
+
+    def unblock() -> None:
+        blocked = getattr(forking, "blocked", None)
+        forking.blocked = None  # this thread's next fork may block nothing
+        if blocked:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
+
+    call_after_fork(restore)
+    if hasattr(os, "register_at_fork"):  # in the child, this hook runs after those of `call_after_fork`
+        os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)
