@@ -2,6 +2,8 @@
 
 from typing import NamedTuple
 
+from election.lease import kill_margin, stop_margin
+
 
 class RunDeadlines(NamedTuple):
     """Times on the lease's clock. Each renewal moves them."""
@@ -16,4 +18,6 @@ class RunDeadlines(NamedTuple):
 
 def deadlines_before(expires_at: float, ttl: float) -> RunDeadlines:
     """Return the deadlines of a run whose lease is valid until `expires_at`."""
-    return RunDeadlines(ask_at=expires_at - ttl / 3, end_at=expires_at - ttl / 4, kill_at=expires_at - ttl / 6)
+    return RunDeadlines(
+        ask_at=expires_at - stop_margin(ttl), end_at=expires_at - ttl / 4, kill_at=expires_at - kill_margin(ttl)
+    )
