@@ -22,11 +22,14 @@ from celery.signals import before_task_publish
 from celery.utils.imports import load_extension_class_names
 
 from election import BadPolicy, Candidate, look
+from election.locks.rules import ALWAYS, CONTINUOUS_KEY
 from election.record import MAX_HOST_LENGTH, MAX_NAME_BYTES, MAX_NUMBER, MAX_RECORD_BYTES, Record, State
 from election.stores.memory import MemoryRegister
 from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime, to_instant
 from politics.integrations.beat_record import Position, digest_of, last_of_interval
 from politics.integrations.celery import LeaderScheduler, last_run
+from politics.worker.attempts import CRASHES, MAX_CRASHES
+from politics.worker.failures import MAX_ERROR_BYTES, Failures
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -108,6 +111,11 @@ def test_largest_position_fits_in_a_record() -> None:
     note = position.note()
     size = len(record.rewriter()(MAX_NUMBER, MAX_NUMBER, note))
     assert size + MAX_NAME_BYTES < MAX_RECORD_BYTES / 2
+
+    failures = Failures(MAX_NUMBER, "e" * MAX_ERROR_BYTES)
+    note = {**note, CONTINUOUS_KEY: ALWAYS, CRASHES: MAX_CRASHES, **failures.note()}
+    size = len(record.rewriter()(MAX_NUMBER, MAX_NUMBER, note))
+    assert size + MAX_NAME_BYTES < MAX_RECORD_BYTES * 3 / 4  # the rest is for an operator's orders
 
 
 def test_covers_requires_every_tick_to_be_sent() -> None:
