@@ -6,7 +6,8 @@ UNESCAPED_PASSWORD_HINT = "percent-encode special characters in the password: %2
 NOT_A_URL_HINT = "expected a URL, with any password percent-encoded, as in postgresql://user:password@host/database"
 
 PASSWORD_KEY = re.compile(
-    r"""(?:password|passwd|passphrase|pass|pwd|secret|token|(?<![a-z])auth|(?:account|access|api)_?key)"""
+    r"""(?:password|passwd|passphrase|(?<!by)(?<!com)pass|pwd|secret|token|(?<![a-z])auth"""
+    r"""|(?:account|access|api|private|secret|subscription)_?key)"""
     r"""(?:["']?\s*=|["']\s*:|:\s)\s*""",
     re.I,
 )

@@ -66,6 +66,8 @@ def test_url_that_cannot_be_resolved_is_out_of_reach(url, scope, hosts):
         ("admin:secret@example.com:81", "admin:***@example.com:81"),
         ("redis://:secret@example.com", "redis://:***@example.com"),
         ("http://example.com/?token=secret", "http://example.com/?token=***"),
+        ("http://example.com/?key=secret&page=1&sig=secret", "http://example.com/?key=***&page=1&sig=***"),
+        ("redis://example.com/0?key=orders", "redis://example.com/0?key=orders"),
         ("http://example.com:81/@me?page=1", "http://example.com:81/@me?page=1"),
         ("ssh://git@example.com:22", "ssh://git@example.com:22"),
     ],
