@@ -88,8 +88,9 @@ def test_doubtful_sqlite_path_opens_only_if_its_directory_exists(use, path, tmp_
     use(f"sqlite:///{path}").close()
 
 
-def test_named_file_on_a_network_drive_is_refused_but_local_is_not(tmp_path, monkeypatch):
-    mounts = [("/", "ext4"), (f"{tmp_path}/nas", "nfs4"), (f"{tmp_path}/nas/disk", "xfs")]
+@pytest.mark.parametrize("kind", ["nfs4", "fuse.rclone", "fuse.gcsfuse", "fuse.s3fs", "fuse.juicefs"])
+def test_named_file_on_a_network_drive_is_refused_but_local_is_not(tmp_path, monkeypatch, kind):
+    mounts = [("/", "ext4"), (f"{tmp_path}/nas", kind), (f"{tmp_path}/nas/disk", "fuse.gocryptfs")]
     monkeypatch.setattr(file_system, "_mounts", lambda: mounts)
     monkeypatch.setenv("HOME", f"{tmp_path}/nas/home")
     monkeypatch.delenv("XDG_STATE_HOME")
