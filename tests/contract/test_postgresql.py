@@ -490,6 +490,16 @@ def test_second_table_is_refused_unless_its_schema_was_asked_for(
     assert doctor_says(Level.DANGER, opened(shop_url)) == ""
 
 
+@pytest.mark.parametrize("change", ["REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC", "DROP EXTENSION plpgsql"])
+def test_first_table_needs_no_plpgsql(postgresql: PostgreSQLServer, opened: Opened, database: str, change: str) -> None:
+    shop, batch = roles_with_own_schemas(postgresql, database)
+    postgresql.sql(change, database)
+    register = opened(postgresql.url_of(database, shop))
+    assert register.swap("report", b"data", None)
+    assert f"?schema={shop} " in str(read_error(opened(postgresql.url_of(database, batch))))
+    assert register.other_schemas() == []
+
+
 @pytest.mark.parametrize("is_same_role", [False, True])
 def test_two_creators_make_one_table(
     postgresql: PostgreSQLServer, opened: Opened, database: str, is_same_role: bool
