@@ -169,6 +169,11 @@ async def enter(lock):
         pass
 
 
+async def enter_new_lock_until_canceled(register, prefix):
+    async with asyncio.timeout(TIMEOUT):
+        await enter(Lock(f"{prefix}-{secrets.token_hex(4)}", store=register))
+
+
 def borrow(registry, url, timeout):
     with registry.borrow(url, timeout=timeout):
         pass
@@ -207,6 +212,9 @@ def test_silent_store(stores, opened, stack, app, name, monkeypatch):
         rows = {kind: Row(lock.acquire, StoreUnavailable, limit) for kind, lock in locks.items()}
         async_lock = Lock(name, store=store(), timeout=TIMEOUT)
         rows["async with"] = Row(in_event_loop(enter, async_lock), StoreUnavailable, limit)
+        used = store()
+        Lock(f"{name}-first", store=used, ttl=TIMEOUT).acquire().resign()  # later locks then begin with a claim
+        rows["asyncio.timeout"] = Row(in_event_loop(enter_new_lock_until_canceled, used, name), TimeoutError, limit)
         register = store()
         rows["campaign"] = Row(lambda: Candidate(register, name).campaign(TIMEOUT), NotElected, limit)
         if stores.server:  # SQLite still answers the read that finds nothing to cancel

@@ -5,6 +5,7 @@ import contextlib
 import contextvars
 import functools
 import math
+import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
@@ -182,6 +183,56 @@ def test_canceled_task_leaves_a_failing_queue(pool, store, permits, timeout):
         until(lambda: leaves_after_a_failure(queue, waiter))
     assert type(waiter.exception()) is TimeoutError
     assert not list(store.names())
+
+
+def test_canceled_writer_gives_up_first_and_releases_its_turn_later(pool, store):
+    lock = ReadWriteLock("report", store=store, ttl=600)
+    turn = Lock(writer_lease_name("report"), store=store, ttl=600)
+    queue = store._holder.get().queue
+
+    async def cancel_writer():
+        writer = asyncio.create_task(enter(lock.write))
+        await asyncio.to_thread(until, turn.locked)
+        with queue:
+            writer.cancel()
+            while not writer.done():
+                queue.outcomes.record_failure("no response")
+                await asyncio.wait([writer], timeout=0.02)
+        assert writer.cancelled()
+
+    with lock.read:
+        asyncio.run(asyncio.wait_for(cancel_writer(), DEADLINE))
+        until(lambda: not turn.locked())
+
+
+def test_canceled_task_withdraws_its_unanswered_takeover_once_the_store_responds(pool, store, monkeypatch):
+    lock = Lock("report", store=store, ttl=600)
+    queue = store._holder.get().queue
+    swap = store.swap
+    silence = contextlib.ExitStack()
+    has_landed = threading.Event()
+
+    def lose_response(*args):
+        monkeypatch.setattr(store, "swap", swap)
+        swap(*args)
+        silence.enter_context(queue)
+        has_landed.set()
+        raise StoreUnavailable("no response")
+
+    async def cancel_taker():
+        taker = asyncio.create_task(enter(lock))
+        await asyncio.to_thread(has_landed.wait, DEADLINE)
+        with silence:
+            taker.cancel()
+            while not taker.done():
+                queue.outcomes.record_failure("no response")
+                await asyncio.wait([taker], timeout=0.02)
+        assert taker.cancelled()
+
+    lock.acquire().resign()
+    monkeypatch.setattr(store, "swap", lose_response)
+    asyncio.run(asyncio.wait_for(cancel_taker(), DEADLINE))
+    until(lambda: not lock.locked())
 
 
 @pytest.mark.parametrize("timeout", [None, 600])
