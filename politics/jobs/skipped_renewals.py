@@ -1,8 +1,9 @@
 """Renew the leases that a round of renewals has skipped because their rows were locked.
 
-On MySQL, a duplicate `put(key=…, on=…)` locks the job's row until the caller commits. Such locks can follow each other
-without a gap, so trying again may never find the row free. Instead, a renewer spends the time until its next round
-waiting in line for these rows. Expiry skips locked rows too, so it cannot overtake a renewal that is waiting.
+On MySQL, a duplicate `put(key=…, on=…)` that coincides with a job's start locks its row until the caller commits. Locks
+can follow each other without a gap, so trying again may never find the row free. Instead, a renewer spends the time
+until its next round waiting in line for these rows. Expiry skips locked rows too, so it cannot overtake a renewal that
+is waiting.
 """
 
 import enum

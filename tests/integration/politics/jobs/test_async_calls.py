@@ -24,6 +24,7 @@ from sqlalchemy.pool import NullPool
 from election import StoreUnavailable
 from politics.jobs import BadJob, Jobs, JobWorker, NoResult, Queue
 from tests.support.queues import drained, term
+from tests.support.servers.mysql import MySQLServer
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, until
@@ -160,6 +161,27 @@ def test_silent_database_leaves_the_event_loop_and_its_executor_free(
     with Proxy(postgresql.port) as proxy:
         url = empty.replace(f":{postgresql.port}/", f":{proxy.port}/")
         with contextlib.closing(Jobs(url)) as jobs:
+            asyncio.run(main(jobs.task(double), proxy))
+
+
+@pytest.mark.xdist_group("jobs in mysql")
+@pytest.mark.parametrize("empty", ["mysql"], indirect=True)
+def test_search_for_a_running_duplicate_leaves_the_event_loop_free(empty: str, mysql: MySQLServer) -> None:
+    async def main(task: Any, proxy: Proxy) -> None:
+        async with AsyncSession(async_engine(empty)) as session:
+            first = await task.alater(4, key="four", on=session)
+            await session.commit()
+            await asyncio.to_thread(task.jobs.queue("default").claim)
+            with proxy.holding(proxy.answers):
+                requests = proxy.request_count
+                enqueuing = asyncio.create_task(task.alater(4, key="four", on=session))
+                await asyncio.to_thread(until, lambda: proxy.request_count > requests)
+                assert not enqueuing.done()
+            assert (await enqueuing).id == first.id
+
+    with Proxy(mysql.port) as proxy:
+        url = empty.replace(f":{mysql.port}/", f":{proxy.port}/")
+        with contextlib.closing(Jobs(url, lease=600)) as jobs:
             asyncio.run(main(jobs.task(double), proxy))
 
 
