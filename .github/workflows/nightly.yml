@@ -19,10 +19,10 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: python:3.11-bookworm # the targets install their servers from Debian
+      image: python:3.15-bookworm # the targets install their servers from Debian
       options: --init --privileged # the tests create network namespaces
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # some tests run earlier releases, which they take from the history
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

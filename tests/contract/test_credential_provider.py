@@ -33,8 +33,6 @@ from tests.support.servers.pgbouncer import PgBouncer
 from tests.support.servers.redis import ReplicatedRedis, Sentinel
 from tests.support.waiting import DEADLINE, SOON, until
 
-pytestmark = pytest.mark.slow
-
 Opened = Callable[[str], Register]
 
 

@@ -5,15 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from election import Lock
 from election.clock import wall_ms
 from election.locks.rules import LAST_SUCCESS_KEY
 from tests.contract.conftest import Stores, each_store
 from tests.support.waiting import DEADLINE
-
-pytestmark = pytest.mark.slow
 
 
 @each_store(lambda kind: kind.shared)

@@ -12,8 +12,6 @@ from tests.support import warm
 from tests.support.commands import politics
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.slow
-
 DAY_MS = 86_400_000
 
 

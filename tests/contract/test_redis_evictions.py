@@ -21,7 +21,7 @@ Cache = tuple[RedisServer, str]
 """The master, and the store's URL with the option."""
 
 
-@pytest.fixture(params=["alone", pytest.param("sentinel", marks=[pytest.mark.nightly, pytest.mark.slow])])
+@pytest.fixture(params=["alone", pytest.param("sentinel", marks=pytest.mark.nightly)])
 def cache(request: pytest.FixtureRequest) -> Iterator[Cache]:
     if request.param == "sentinel":
         with ReplicatedRedis(*CACHE_OPTIONS) as master, Sentinel(master.port) as sentinel:
@@ -158,7 +158,6 @@ def test_renamed_config_command_is_counted() -> None:
         assert "CONFIG SET" in waiter.doubt()
 
 
-@pytest.mark.slow
 @pytest.mark.nightly
 def test_failover_voids_the_witness() -> None:
     quick = "sentinel down-after-milliseconds mymaster 500", "sentinel failover-timeout mymaster 2000"

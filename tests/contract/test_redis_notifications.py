@@ -138,7 +138,6 @@ threading.Event().wait(600)
     ["", "from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"],
     ids=["threads", "gevent", "eventlet"],
 )
-@pytest.mark.slow
 def test_closing_works_with_green_sockets_and_raises_no_sigpipe(tls, patch, scheme):
     server, url = tls
     if scheme == "redis":
@@ -382,7 +381,6 @@ permissions._call = lambda *args: time.sleep(0.05) or call(*args)
         "import eventlet; eventlet.monkey_patch(select=False)",
     ],
 )
-@pytest.mark.slow
 def test_green_threads_run_and_subscribe_while_the_listener_waits(tls, patch):
     server, url = tls
     if "ssl=False" in patch:  # redis-py has imported ssl before the patch

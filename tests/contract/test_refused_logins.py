@@ -20,8 +20,6 @@ from tests.support.registers import read_error
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import DEADLINE, SOON, until
 
-pytestmark = pytest.mark.slow
-
 Opened = Callable[[str], Register]
 
 HOST = "db.example.com"

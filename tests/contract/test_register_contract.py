@@ -13,7 +13,7 @@ from tests.support import outside_stores
 from tests.support.processes import ROOT, run
 from tests.support.servers.redis import RedisServer
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("register-contract")]
+pytestmark = pytest.mark.xdist_group("register-contract")
 
 FROZEN = "test_requests_to_a_frozen_store_raise_in_time"
 MISTAKES = [

@@ -14,8 +14,6 @@ from tests.released import PREVIOUS, RELEASED, run_released
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.waiting import DEADLINE
 
-pytestmark = pytest.mark.slow
-
 FIRST, *LATER = RELEASED
 
 LEAD = """

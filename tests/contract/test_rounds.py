@@ -10,7 +10,7 @@ from tests.support.servers.kubernetes import Kubernetes
 from tests.support.slow_link import DistantGroup
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, each_store(lambda kind: kind.server and kind.server is not Kubernetes)]
+pytestmark = each_store(lambda kind: kind.server and kind.server is not Kubernetes)
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import pytest
 
 from tests.hosts.network import inside
 
-pytestmark = [pytest.mark.nightly, pytest.mark.dependency]
+pytestmark = pytest.mark.nightly
 
 
 def test_host_is_discovered_and_called_at_its_current_address() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.hosts.network import inside
 
-pytestmark = [pytest.mark.nightly, pytest.mark.dependency]
+pytestmark = pytest.mark.nightly
 
 
 def test_avahi_and_zeroconf_list_a_service_until_it_stops() -> None:

@@ -16,8 +16,6 @@ from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.server import MAX_CONNECTIONS, serving
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.dependency
-
 TOKEN = "an operator's token"
 PAUSE = json.dumps({"what": "pause", "name": "mailer"})
 

@@ -1,4 +1,4 @@
-"""Run the README's examples as pasted. A test file's `programs` fixture says how to start `politics` and `python`."""
+"""Run the README's examples as pasted."""
 
 import contextlib
 import re
@@ -18,7 +18,7 @@ ANNOUNCED_NAME = re.compile(r'(group = "|Scheduler\("|leading\("|app="|distribut
 
 
 @pytest.fixture
-def paste(programs, tmp_path, monkeypatch):
+def paste(tmp_path, monkeypatch):
     """Save the README's files in an empty directory, and return a function that starts one of its commands."""
     assert len(FILES) == README.count("```python")
     suffix = secrets.token_hex(4)  # the reader's own copies may be running, and would meet ours over mDNS
@@ -37,12 +37,12 @@ def paste(programs, tmp_path, monkeypatch):
                 name, _, value = words.pop(0).partition("=")
                 variables[name] = value
             program, *arguments = words
-            return stack.enter_context(running(*programs[program], *arguments, env=variables))
+            return stack.enter_context(running(*PROGRAMS[program], *arguments, env=variables))
 
         yield start
 
 
-def check_worker_leads_and_status_shows_it(paste, programs):
+def check_worker_leads_and_status_shows_it(paste):
     workers = [paste("politics run mailer.py --store local://") for _ in range(2)]
 
     def printed():
@@ -55,9 +55,8 @@ def check_worker_leads_and_status_shows_it(paste, programs):
 
     until(printed, "a leader's letters")
     pids = "|".join(str(worker.popen.pid) for worker in workers)
-    pid = f"({pids})" if programs is PROGRAMS else r"\d+"  # Wine numbers its processes itself
     # A stall can use up the moment in which one `status` listens for the members.
-    output = until(lambda: status_that_shows(rf":{pid} leader"))
+    output = until(lambda: status_that_shows(rf":({pids}) leader"))
     assert "mailer" in output
     shown_columns = README.partition("$ politics status\n")[2].splitlines()[0].split()
     header = next(line.split() for line in output.splitlines() if line.startswith("group "))

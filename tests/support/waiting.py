@@ -1,13 +1,12 @@
 """Poll for a condition, with timeouts that are generous enough for a busy host."""
 
 import inspect
-import os
 import threading
 import time
 from collections.abc import Callable
 
-DEADLINE = float(os.environ.get("TEST_DEADLINE", "60"))
-"""Seconds before a test stops waiting: half of pytest's per-test timeout. `make windows` raises both."""
+DEADLINE = 60.0
+"""Seconds before a test stops waiting: half of pytest's per-test timeout."""
 
 SOON = 10.0
 """Seconds within which a busy host completes a non-blocking operation. Any timeout that it could mask is longer."""

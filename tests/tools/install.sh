@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the system packages that `make test-all` needs and that are missing: the stores, RabbitMQ, openssl, network
-# namespace tools, Avahi, systemd-analyze, tini, Prometheus and Chromium. `make stranger` adds a C compiler, locales and venv.
+# namespace tools, Avahi, systemd-analyze, tini, Prometheus and Chromium. `make stranger` adds a C compiler and locales.
 if [ "$(uname)" != Linux ]; then
     echo "These tests need Debian or Ubuntu. Run them in a virtual machine or a container, or run only make test."
     exit 1
@@ -10,11 +10,11 @@ PATH=$PATH:/usr/sbin:$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | tail -1)
 needed="memcached openssl redis-server initdb pgbouncer mariadbd my_print_defaults etcd etcdctl zkServer.sh rabbitmq-server"
 needed="$needed ip unshare mount avahi-daemon avahi-browse dbus-daemon systemd-analyze tini prometheus promtool chromium"
 needed="$needed nft cc"
-files="/usr/include/time.h /usr/share/i18n/locales/fr_FR /usr/lib/python3*/ensurepip/__init__.py"
+files="/usr/include/time.h /usr/share/i18n/locales/fr_FR"
 packages="memcached openssl redis-server postgresql pgbouncer mariadb-server-core mariadb-client-core"
 packages="$packages etcd-server etcd-client zookeeper rabbitmq-server"
 packages="$packages iproute2 util-linux mount avahi-daemon avahi-utils dbus systemd tini"
-alone="chromium prometheus nftables gcc libc6-dev locales python3-venv"  # installed without recommended packages
+alone="chromium prometheus nftables gcc libc6-dev locales"  # installed without recommended packages
 missing() {
     for program in $needed; do command -v "$program" >/dev/null || echo "$program"; done
     for file in $files; do [ -e "$file" ] || echo "$file"; done

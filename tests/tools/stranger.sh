@@ -1,17 +1,19 @@
 #!/usr/bin/env bash
-# Runs `make demo` and `make test` as a new user might: in a fresh copy, with the system's Python, without privileges,
+# Runs `make demo` and `make test` as a new user might: in a fresh copy, with conda-forge's Python, without privileges,
 # ten years from now (or on $DATE), in another locale and time zone, and with odd settings.
 set -euo pipefail
 home=$(mktemp -d /tmp/stranger.XXXX)
 trap 'rm -rf "$home"' EXIT
 
-# uv is much faster than pip. It must copy, because the files get another owner.
+# Another user may be unable to read our own Python. Both installers must copy, because the files get another owner.
+micromamba create --yes --quiet --always-copy --override-channels --channel conda-forge \
+    --prefix "$home/python" python="$(cat .python-version)" >/dev/null
 install="'$PWD/.venv/bin/uv' pip install --quiet --link-mode copy --python .venv/bin/python"
 mkdir "$home/my projects"
 git ls-files -z --cached --others --exclude-standard |
     tar --create --null --ignore-failed-read --files-from - | tar --extract --directory "$home/my projects"
 cd "$home/my projects"
-make --no-print-directory PYTHON=/usr/bin/python3 PIP="$install" .venv/test  # needs the caller's network and proxy
+make --no-print-directory PYTHON="$home/python/bin/python" PIP="$install" .venv/test  # needs the caller's network and proxy
 
 shift_seconds=$(($(date --date "${DATE:-10 years}" +%s) - $(date +%s)))
 cc -shared -fPIC -DSHIFT_SECONDS=$shift_seconds -o "$home/shifted_clock.so" tests/tools/shifted_clock.c

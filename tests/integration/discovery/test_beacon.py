@@ -21,8 +21,6 @@ from tests.support import warm
 from tests.support.processes import python, running
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.dependency
-
 LOOPBACK = ["127.0.0.1"]
 EVENT_TIMEOUT = 10.0
 SHORT_PERIOD = 0.4

@@ -2,14 +2,10 @@
 
 import secrets
 
-import pytest
-
 import discovery.beacon.responder
 from discovery import Beacon
 from discovery.beacon.responder import Responder
 from tests.support.waiting import DEADLINE, until
-
-pytestmark = pytest.mark.dependency
 
 
 def test_closing_sends_the_last_goodbye_that_is_still_owed(monkeypatch):

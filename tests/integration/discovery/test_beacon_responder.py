@@ -3,15 +3,11 @@
 import asyncio
 import secrets
 
-import pytest
-
 import discovery.beacon.responder
 from discovery.beacon.format import SIGNAL_TYPE
 from discovery.beacon.loop import running_loop
 from discovery.beacon.network import MdnsNetwork
 from tests.support.waiting import DEADLINE, until
-
-pytestmark = pytest.mark.dependency
 
 TTL = 1000
 

@@ -17,8 +17,6 @@ from tests.support.packets import GROUP, sender
 from tests.support.processes import running
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.dependency
-
 LOOPBACK = ["127.0.0.1"]
 
 

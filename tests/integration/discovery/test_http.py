@@ -25,8 +25,6 @@ from discovery.http import AsyncTransport, ServiceSession, Transport
 from tests.support.fakes import elect
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.dependency
-
 LOOPBACK = "127.0.0.1"
 API = "distributed://Shop/Api"
 CONNECT_ERRORS = (httpx.ConnectError, httpx2.ConnectError, requests.ConnectionError)

@@ -11,14 +11,9 @@ from tests.support.readme import paste as paste
 pytestmark = pytest.mark.entry_point
 
 
-@pytest.fixture
-def programs():
-    return readme.PROGRAMS
-
-
 @pytest.mark.multicast
-def test_worker_leads_and_status_shows_it(paste, programs):
-    readme.check_worker_leads_and_status_shows_it(paste, programs)
+def test_worker_leads_and_status_shows_it(paste):
+    readme.check_worker_leads_and_status_shows_it(paste)
 
 
 def test_scheduler_runs_its_job(paste):

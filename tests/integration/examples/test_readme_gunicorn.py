@@ -2,17 +2,9 @@
 
 import json
 
-import pytest
-
-from tests.support import readme
 from tests.support.commands import politics
 from tests.support.readme import paste as paste
 from tests.support.waiting import until
-
-
-@pytest.fixture
-def programs():
-    return readme.PROGRAMS
 
 
 def test_each_tick_runs_in_one_of_two_workers(paste, monkeypatch):

@@ -1,4 +1,4 @@
-"""Behaviour on simulated Windows; see `tests/support/other_platforms.py`. `wine.py` runs a real Windows Python."""
+"""Behaviour on simulated Windows; see `tests/support/other_platforms.py`."""
 
 import re
 import sys
@@ -95,7 +95,7 @@ def test_lock_and_scheduler_work(store: str, tmp_path: Path) -> None:
 
 
 def test_store_identity_survives_a_changed_device_number(tmp_path: Path) -> None:
-    """Python 3.12 reports longer device numbers than 3.11, which must not look like a copied file."""
+    """Builds of Python report different device numbers, which must not look like a copied file."""
     short, long = run_elsewhere("win32", RESTART, tmp_path).splitlines()
     assert short == long
 

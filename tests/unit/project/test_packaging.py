@@ -2,11 +2,11 @@
 
 import email
 import email.message
+import itertools
 import os
 import re
 import subprocess
 import sys
-import tomllib
 import zipfile
 from pathlib import Path
 
@@ -15,7 +15,7 @@ import pytest
 import politics
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
-from tests.tools.minimum import DEVELOPMENT_EXTRAS, constraints
+from tests.tools.release import DEVELOPMENT_EXTRAS, PROJECT
 
 pytestmark = pytest.mark.slow
 
@@ -60,15 +60,13 @@ def test_links_point_to_project_files_under_the_project_url(tmp_path: Path) -> N
 
 
 def test_every_dependency_has_a_lower_bound() -> None:
-    pinned = list(constraints())
-    assert {line.partition("==")[0] for line in pinned} >= {"typer", "redis", "starlette", "uvicorn"}
-    assert all(re.fullmatch(r"[\w-]+==\d+(\.\d+)*", line) for line in pinned)
+    for requirement in itertools.chain(PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()):
+        assert re.fullmatch(r"politics\[[\w,]+\]|[\w-]+(\[[\w,]+\])?[>=]=[\d.]+(,<\d+)?", requirement)
 
 
 def test_extras_are_documented_and_installed_from_a_checkout() -> None:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     listed = (ROOT / "docs/installation.md").read_text().partition("## Extras")[2]
-    for extra in project["optional-dependencies"].keys() - DEVELOPMENT_EXTRAS:
+    for extra in PROJECT["optional-dependencies"].keys() - DEVELOPMENT_EXTRAS:
         assert f"`{extra}`" in listed
     for page in [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("politics/**/*.py")]:
         assert not re.search(r"pip install '?politics(?!\[[\w,]+\] @ git\+)", page.read_text()), page
@@ -76,7 +74,7 @@ def test_extras_are_documented_and_installed_from_a_checkout() -> None:
 
 def test_guides_name_their_extras() -> None:
     """In the reader's project, `pip install '.[extra]'` would install the reader's own application."""
-    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    extras = PROJECT["optional-dependencies"]
     guides = {"metrics": "monitoring", "amqp": "rabbitmq", "jobs": "jobs", "dashboard": "monitoring"}
     for extra, guide in guides.items():
         assert extra in extras
@@ -92,8 +90,8 @@ def test_guides_name_their_extras() -> None:
 @pytest.mark.parametrize(
     ("script", "targets"),
     [
-        ("run", "chaos check kubernetes pythons simulate test test-all"),
-        ("nightly", "bench-tiny chaos conda docs fuzz minimum mysql pythons release simulate test-all windows"),
+        ("run", "chaos check kubernetes simulate test test-all"),
+        ("nightly", "bench-tiny chaos conda docs fuzz mysql release simulate stranger test-all"),
     ],
 )
 def test_ci_runs_the_make_targets(script: str, targets: str) -> None:

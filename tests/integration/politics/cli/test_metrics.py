@@ -16,8 +16,6 @@ from tests.support import warm
 from tests.support.commands import politics
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.dependency
-
 POLITICS = (sys.executable, "-c", "from politics.cli import main; main()")
 LEASE = 3.0
 WORKER = f"""

@@ -24,7 +24,7 @@ from tests.support.certificates import make_certificates
 from tests.support.processes import Process, running
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = [pytest.mark.nightly, pytest.mark.dependency]
+pytestmark = pytest.mark.nightly
 
 POLITICS = str(Path(sys.executable).parent / "politics")
 LOOPBACK = "127.0.0.1"

@@ -18,7 +18,7 @@ from tests.support import warm
 from tests.support.terminal import Terminal, terminal
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = [pytest.mark.nightly, pytest.mark.dependency]
+pytestmark = pytest.mark.nightly
 
 POLITICS = Path(sys.executable).with_name("politics")
 

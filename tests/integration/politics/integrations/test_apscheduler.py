@@ -27,7 +27,7 @@ from tests.support.processes import python, running, suspend
 from tests.support.servers.memcached import Memcached
 from tests.support.waiting import SOON, until
 
-pytestmark = [pytest.mark.nightly, pytest.mark.dependency]
+pytestmark = pytest.mark.nightly
 
 LEASE = 3.0
 LONG = 600.0

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.nightly, pytest.mark.dependency]
+pytestmark = pytest.mark.nightly
 
 
 @pytest.mark.parametrize("times", ["aware", "naive"])

@@ -28,8 +28,6 @@ from tests.support.processes import python, suspend
 from tests.support.queues import drained, row, taken
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.dependency
-
 SOON = datetime.timedelta(seconds=0.2)
 
 

@@ -324,7 +324,6 @@ def test_probe_does_not_count_a_long_c_call(make, monkeypatch):
         assert connection.scalar(text("SELECT 1")) == 1
 
 
-@pytest.mark.dependency
 @pytest.mark.parametrize("server", [ON_MYSQL], indirect=True)
 def test_probe_has_its_own_timeout(make, monkeypatch):
     """It relies on a private attribute of PyMySQL. Without that, this query would succeed."""

@@ -19,7 +19,7 @@ from tests.support.certificates import make_certificates
 from tests.support.logs import logs_warning
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.dependency]
+pytestmark = pytest.mark.slow
 
 SECRET = "zk9xqw7e"  # in lower case, like a host name that kombu has parsed
 LOGIN, REFUSAL, CLEAR_TEXT = "login", "refusal", "clear text"

@@ -17,7 +17,7 @@ from politics.integrations.apscheduler_runs import NEXT_MS, RunProgress
 from tests.support.job_stores import sqlite_job_store
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.dependency]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

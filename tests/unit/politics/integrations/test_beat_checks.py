@@ -10,7 +10,7 @@ from celery.schedules import BaseSchedule, crontab, schedule
 from election import BadPolicy
 from politics.integrations.celery import LeaderScheduler
 
-pytestmark = [pytest.mark.slow, pytest.mark.dependency]
+pytestmark = pytest.mark.slow
 
 
 class Custom(BaseSchedule):

@@ -21,7 +21,7 @@ from politics.jobs import Jobs, JobWorker
 from politics.testing.rehearsal import Rehearsal
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
+pytestmark = pytest.mark.slow
 
 ANNOTATIONS = {
     "deferred name": ("Customer | None", "Customer"),

@@ -15,7 +15,7 @@ from politics.sharing.assignment_table import (
 )
 from politics.sharing.progress import WINDOW_ITEMS, Progress
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
+pytestmark = pytest.mark.slow
 
 TIMEOUT, FENCE = 10.0, first_fence(7)
 

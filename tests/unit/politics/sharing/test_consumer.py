@@ -16,7 +16,7 @@ from politics.sharing.coordinator import FinishedItems
 from politics.sharing.item_term import ItemTerm, Proof, SessionLease
 from tests.support.waiting import SOON
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
+pytestmark = pytest.mark.slow
 
 TIMEOUT = 20.0
 

@@ -8,7 +8,7 @@ from politics.sharing.coordinator import Coordinator, SessionStream
 from politics.sharing.progress import Progress
 from tests.support.fakes import World
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
+pytestmark = pytest.mark.slow
 
 TIMEOUT = 20.0
 ROUND = 7

@@ -35,7 +35,7 @@ from politics.sharing.feeds.streaming_table import StreamingTable
 from politics.sharing.progress import MAX_LISTED_FREE, WINDOW_ITEMS, Progress
 from tests.support.waiting import SOON, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
+pytestmark = pytest.mark.slow
 
 TIMEOUT = 2.0
 

@@ -23,7 +23,7 @@ from politics.sharing.feeds.rows import collation_key
 from politics.sharing.feeds.sources import PERMANENT_ERROR_SECONDS, Source, SourceChanged, is_permanent_error
 from tests.support.awkward_errors import ApiError
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
+pytestmark = pytest.mark.slow
 
 
 class Query(list[int]):

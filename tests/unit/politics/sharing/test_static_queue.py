@@ -17,7 +17,7 @@ from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.agenda import SlotAgenda
 from politics.worker.slots import Slot
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreter]
+pytestmark = pytest.mark.slow
 
 SIZE = 8
 ADDRESS = "remote://192.0.2.5:4711/endpoint"
