@@ -8,25 +8,35 @@
 A generator that was opened outside any loan is not tracked, because a subscription may be silent for days.
 """
 
-import contextlib
 import threading
-from collections.abc import Callable, Collection, Iterator
-from contextvars import ContextVar
-from dataclasses import dataclass
+from collections.abc import Callable, Collection
+from contextvars import ContextVar, Token
+from dataclasses import dataclass, field
 
 from discovery.errors import ServiceOnLoan
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, slots=True)
 class _Call:
-    """A running call. See `RunningCalls.running`."""
+    """A call, which is counted during a `with` block. See `RunningCalls.running`."""
 
+    calls: RunningCalls
     name: str
     client: object
     holds_loan: bool
+    _token: Token[_Call | None] = field(init=False)
+
+    def __enter__(self) -> None:
+        with self.calls._lock:
+            self.calls._calls.append(self)
+        self._token = _current.set(self)
+
+    def __exit__(self, *exc: object) -> None:
+        _current.reset(self._token)
+        self.calls._discard(self)
 
 
-_current = ContextVar[tuple["RunningCalls", _Call] | None]("discovery_running_call", default=None)
+_current = ContextVar[_Call | None]("discovery_running_call", default=None)
 
 
 class RunningCalls:
@@ -43,34 +53,26 @@ class RunningCalls:
         self.object_ids = set[str]()
         self.wait_seconds = 0.0
         self._calls = list[_Call]()  # oldest first
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._awaited: tuple[object, Callable[[], None]] | None = None  # the arguments of `notify_when_done`
 
-    @contextlib.contextmanager
-    def running(self, name: str, client: object, *, holds_loan: bool = True) -> Iterator[None]:
-        """Count a call of the method `name` during the block. `notify_when_done` waits for it if it `holds_loan`.
+    def running(self, name: str, client: object, *, holds_loan: bool = True) -> _Call:
+        """Count a call of the method `name` during a `with` block. `notify_when_done` waits for it if it `holds_loan`.
 
         Check inside the block that the caller may still use the object. If its right ends after that check, the call
         has already been counted.
         """
-        call = _Call(name, client, holds_loan)
-        with self._changed:
-            self._calls.append(call)
-        token = _current.set((self, call))
-        try:
-            yield
-        finally:
-            _current.reset(token)
-            self._discard(call)
+        return _Call(self, name, client, holds_loan)
 
     def method_of(self, client: object) -> str:
         """Return the name of the oldest method that holds a client's loan, or an empty string."""
-        with self._changed:
+        with self._lock:
             return next((call.name for call in self._calls if call.client is client and call.holds_loan), "")
 
     def notify_when_done(self, client: object, callback: Callable[[], None]) -> bool:
         """Have `callback` called, without any lock, once no call holds a client's loan. Return False if none does."""
-        with self._changed:
+        with self._lock:
             if not self.method_of(client):
                 return False
             self._awaited = client, callback
@@ -86,7 +88,7 @@ class RunningCalls:
         def others() -> list[str]:
             return [call.name for call in self._calls if call.client is not client]
 
-        with self._changed:
+        with self._lock:
             if not others():
                 return False
             if self._changed.wait_for(lambda: not others(), self.wait_seconds):
@@ -98,7 +100,7 @@ class RunningCalls:
 
     def _discard(self, call: _Call) -> None:
         """Stop counting a call. Idempotent."""
-        with self._changed:
+        with self._lock:
             if call in self._calls:
                 self._calls.remove(call)
             self._changed.notify_all()
@@ -116,8 +118,6 @@ def note_borrowing(object_ids: Collection[str]) -> None:
 
     It would otherwise wait for itself.
     """
-    current = _current.get()
-    if current is not None:
-        calls, call = current
-        if not calls.object_ids.isdisjoint(object_ids):
-            calls._discard(call)
+    call = _current.get()
+    if call is not None and not call.calls.object_ids.isdisjoint(object_ids):
+        call.calls._discard(call)

@@ -15,7 +15,7 @@ from discovery.remote.encoding import new_fields
 from discovery.remote.encoding.budget import check_collisions
 from discovery.remote.encoding.foreign import reconstruct
 from discovery.remote.encoding.models import has_validators, ignored_fields
-from discovery.remote.encoding.new_fields import DEFAULT, FORWARDED, RETURNED, UNMARKED, current_peer
+from discovery.remote.encoding.new_fields import DEFAULT, FORWARDED, RETURNED, UNMARKED, Peer
 from discovery.remote.encoding.records import defaults_of, fields_of, is_equal
 from discovery.remote.encoding.state import attributes_of, rebuild, state_of, unknown_fields
 from discovery.remote.encoding.values import Unknown, class_name, parts, registered_classes
@@ -31,15 +31,17 @@ _Marks = dict[str, str]
 """By the name of a field or an attribute. Those without a mark are left out."""
 
 
-def pack_instance(value: Any, pack_dict: _Pack, pack_item: _Pack) -> Any:
-    """Pack a dataclass or the like. `pack_dict` packs its fields as a whole, and `pack_item` a value of its state."""
+def pack_instance(value: Any, peer: Peer | None, pack_dict: _Pack, pack_item: _Pack) -> Any:
+    """Pack a dataclass or the like for `peer`, or for storage if that is None.
+
+    `pack_dict` packs its fields as a whole, and `pack_item` a value of its state.
+    """
     cls: type = type(value)
     fields = fields_of(value)
     if isinstance(value, enum.Enum):
         return _combine(class_name(cls), pack_dict(fields), {}, {})
     state = state_of(value, pack_item, is_registered=lambda other: class_name(other) in registered_classes)
     marks: _Marks = {}
-    peer = current_peer.get()
     if peer is not None:
         defaults = defaults_of(cls)
         values = attributes_of(value) | fields if state else fields
@@ -52,10 +54,10 @@ def pack_instance(value: Any, pack_dict: _Pack, pack_item: _Pack) -> Any:
     return _combine(class_name(cls), pack_dict(fields), state, marks)
 
 
-def pack_unknown(value: Unknown, pack_dict: _Pack, pack_item: _Pack) -> Any:
+def pack_unknown(value: Unknown, peer: Peer | None, pack_dict: _Pack, pack_item: _Pack) -> Any:
     """Pack an `Unknown` as it has arrived. See `pack_instance` for the arguments."""
     state = {name: pack_item(item) for name, item in value._state.items()}
-    marks = {} if current_peer.get() is None else value._marks
+    marks = {} if peer is None else value._marks
     return _combine(value.class_name, pack_dict(value.fields), state, marks)
 
 
@@ -78,8 +80,6 @@ def unpack_dict(body: list[Any]) -> dict[Any, Any]:
     JSON is decoded from the inside out, so an instance's fields pass through here before `unpack_instance` sees them.
     Only `_combine` repeats a key: `["x", state, "x", marks, "x", 1]` becomes `{_STATE: state, _MARKS: marks, "x": 1}`.
     """
-    if not body:
-        return {}
     position = 0
     while len(body) > position + 2 and type(body[position]) is type(body[position + 2]) is str:
         if body[position] != body[position + 2] or position > 2:

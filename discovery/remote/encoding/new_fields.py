@@ -33,8 +33,8 @@ MAX_PINNED_INSTANCES = 10_000
 Peer = tuple[Hashable, ...]
 """Identifies the other side of a call: its server, and its service's name if it has one. Empty if it is unknown."""
 
-current_peer = ContextVar[Peer | None]("discovery_peer", default=None)
-"""Who gets or has sent the message that is being encoded or decoded. None if the message is stored."""
+current_peer = ContextVar[Peer]("discovery_peer", default=())
+"""Who has sent the message that is being decoded."""
 
 
 class Kept(NamedTuple):
@@ -58,7 +58,7 @@ _kept_names: dict[type, dict[Hashable, tuple[str, ...]]] = {}
 
 def keep(instance: object, fields: dict[str, Any], state: dict[str, Any]) -> None:
     """Remember what a received instance lacks. Call this even if that is nothing, to tell it from a copy."""
-    kept = Kept(fields, state, current_peer.get() or ())
+    kept = Kept(fields, state, current_peer.get())
     if fields or state:
         names_by_origin = _kept_names.setdefault(type(instance), {})
         names_by_origin.update(dict.fromkeys(kept.origin, (*fields, *state)))
