@@ -53,8 +53,10 @@ class FixedSettings:
             if has_changed and self.is_changed_by(name, getattr(worker, name, None)):
                 reject_ignored(worker, name, explain_late_change(name))
         for name in sorted(self._arguments.difference(given)):
+            if not hasattr(inspect.getattr_static(worker, name, None), "__get__"):
+                continue  # the constructor has checked plain attributes
             value = getattr(worker, name, self.values[name])
-            if not callable(value) and self.is_changed_by(name, value):
+            if not callable(value) and self.is_changed_by(name, value):  # a method cannot be meant as a setting
                 reject_ignored(worker, name, f"pass {name}= to the constructor")
 
     def _watch(self, worker: object) -> None:
