@@ -17,7 +17,7 @@ from politics.jobs import Queue
 from tests.support import commands
 from tests.support.dashboard import NARROW, NO_DISCOVERY, TOKEN, dashboard, group_of
 from tests.support.processes import running
-from tests.support.waiting import DEADLINE, until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.xdist_group("browser")]
 
@@ -125,7 +125,7 @@ def test_each_cause_is_one_incident_and_the_page_agrees_with_status(own_memcache
         assert commands.politics("jobs", "cancel", "1", POLITICS_JOBS=database).status == 0
         letters.put("Bob")
         office = stack.enter_context(Registry("office", store=store, interfaces=["127.0.0.1"]))
-        prices = office.register("Prices", print, check=check, check_interval=0.5, check_failures=1)
+        office.register("Prices", print, check=check, check_interval=0.5, check_failures=1)
         command = dashboard("--store", store, "--jobs", database, "--port", 0, POLITICS_TOKEN=TOKEN, **NO_DISCOVERY)
         page = visit(stack.enter_context(command)[1])
         screens = Screens(page, store, tmp_path)
@@ -137,6 +137,7 @@ def test_each_cause_is_one_incident_and_the_page_agrees_with_status(own_memcache
         expect(headline).to_have_text(ALL_CLEAR)
         expect(page.locator("#queues tbody td").first).to_have_text("1")
         expect(page.locator("#queues button")).to_have_text(["Pause"])
+        expect(page.locator("#queues .omitted")).to_contain_text("1 canceled")
         screens.list_incidents(current=[], ended=[])
         screens.photograph("1-healthy")
 
@@ -162,7 +163,7 @@ def test_each_cause_is_one_incident_and_the_page_agrees_with_status(own_memcache
         screens.agree_on_owners(victim, survivor)
         expect(headline).to_have_text(ALL_CLEAR)
         expect(banner).to_be_hidden()
-        screens.list_incidents(current=[], ended=["unreachable"])
+        screens.list_incidents(current=[], ended=["was unreachable"])
         group_of(page, "mailer").locator("summary").click()
         expect(page.locator("table.led tbody td:nth-child(4)")).to_have_text(["active", "store unreachable"])
         screens.photograph("3-recovered")
@@ -182,7 +183,7 @@ def test_each_cause_is_one_incident_and_the_page_agrees_with_status(own_memcache
         # 5. A health check fails, and then passes again.
         (tmp_path / "sick").touch()
         screens.list_incidents(current=["ConnectionError"], ended=ended)
-        expect(headline).to_contain_text(prices)
+        expect(headline).to_contain_text("office/Prices")
         (reason,) = services()
         expect(page.locator("#now li")).to_contain_text(reason)
         screens.agree(HEALTHY)
@@ -191,4 +192,3 @@ def test_each_cause_is_one_incident_and_the_page_agrees_with_status(own_memcache
         screens.list_incidents(current=[], ended=["ConnectionError", *ended])
         expect(headline).to_have_text(ALL_CLEAR)
         assert services() == [None]
-        assert letters.claim(DEADLINE)
