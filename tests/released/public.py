@@ -62,6 +62,8 @@ IGNORED_METHODS = {
     *("__setstate__", *vars(object)),
 }
 """Special methods that are not part of the API."""
+HIDDEN_BASES = {"LifeCycle", "LeaseLifeCycle"}
+"""The reference does not show what `LeaderLoop` inherits from these."""
 ANNOTATIONS = {"annotation_format": Format.FORWARDREF}
 
 
@@ -102,7 +104,7 @@ def documented(text: str) -> set[str]:
     ours = rf"((?:{'|'.join(PACKAGES)})\b[\w.]*)"
     for module, imported in re.findall(rf"from {ours} import ([\w, ]+)", text):
         found |= {f"{module}:{name}" for name in re.findall(r"\w+", imported)}
-    for before, path in re.findall(rf"(^::: |^- `|`){ours}", text, re.MULTILINE):
+    for before, path in re.findall(rf"(^::: |`){ours}", text, re.MULTILINE):
         with contextlib.suppress(ImportError, AttributeError):
             thing = pkgutil.resolve_name(path)
             if not inspect.ismodule(thing):
@@ -132,7 +134,8 @@ def is_from(thing: object, *places: str) -> bool:
 def names(wanted: Collection[str], text: str = "") -> Public:
     """Describe each importable `module:name` in `wanted`, including class members.
 
-    If the user-facing `text` is given, omit constructors that users never call, and the members of class aliases.
+    If the user-facing `text` is given, omit constructors that users never call, attributes that the manual does not
+    show, and the members of class aliases.
     """
     found: Public = {}
     seen, public = set[type](), {name.partition(":")[2] for name in wanted}
@@ -145,13 +148,31 @@ def names(wanted: Collection[str], text: str = "") -> Public:
                 found[name] = ""
             if inspect.isclass(thing) and is_from(thing, *PACKAGES) and not (text and thing in seen):
                 seen.add(thing)
-                found |= {f"{name}.{member}": text for member, text in members(thing).items()}
+                for member, description in members(thing).items():
+                    is_attribute = member.isidentifier() and not description
+                    if not text or not is_attribute or is_shown(thing, member, text):
+                        found[f"{name}.{member}"] = description
                 for base in thing.__mro__[1:-1]:
                     if base.__name__ in public or not is_from(base, *PACKAGES, "abc", "typing"):
                         found[f"{name} is a {base.__name__}"] = ""
                 if is_protocol(thing):
                     found[f"{name} is what programs write, with"] = " ".join(sorted(members(thing)))
     return found
+
+
+def is_shown(kind: type, attribute: str, text: str) -> bool:
+    """Return whether the manual mentions an attribute of a class, or the reference has a docstring for it."""
+    value = inspect.getattr_static(kind, attribute, None)
+    if isinstance(value, property | functools.cached_property) and value.__doc__:
+        return True
+    sources = [text]
+    for base in kind.__mro__:
+        with contextlib.suppress(OSError, TypeError):
+            if is_from(base, *PACKAGES):
+                sources.append(inspect.getdoc(base) or "")
+                if re.search(rf'\b{attribute}\b[^\n]*\n +"""(?!\n)', class_source(base)):
+                    return True
+    return any(re.search(rf"(\.|`|^ +){attribute}\b", source, re.MULTILINE) for source in sources)
 
 
 def is_protocol(thing: object) -> bool:
@@ -164,7 +185,7 @@ def members(kind: type) -> Public:
     """Return a class's public members, including the attributes that its methods assign to `self`."""
     found: Public = {}
     for base in kind.__mro__[::-1]:
-        if not is_from(base, *PACKAGES):
+        if not is_from(base, *PACKAGES) or base.__name__ in HIDDEN_BASES:
             continue
         for name, value in vars(base).items():
             if base.__name__ == "RegisterContract" and name.startswith("test_"):  # any release may change its tests
