@@ -14,7 +14,7 @@ from pathlib import Path
 from rich.text import Text
 
 from politics.cli import app
-from politics.cli.common import out, styled
+from politics.cli.output.terminal import out, styled
 
 COLUMNS = 100  # wide enough for the longest line
 

@@ -14,7 +14,7 @@ from discovery.beacon import Beacon
 from election import open_register
 from election.clock import wall_ms
 from election.record import Record, State
-from politics.cli.common import err, out, styled
+from politics.cli.output.terminal import err, out, styled
 from politics.peers.peer import ANNOUNCEMENT_KIND, Peer, parse
 from tests.support.commands import politics
 from tests.support.terminal import terminal
@@ -115,7 +115,7 @@ def test_only_the_shared_consoles_produce_styled_text() -> None:
     modules = Path(politics.__code__.co_filename).parents[1] / "politics" / "cli"
     made = re.compile(r"markup=|Console\(|Text\.|\bescape\(")
     makers = [path.name for path in modules.glob("*.py") if made.search(path.read_text())]
-    assert set(makers) <= {"common.py"}
+    assert set(makers) <= {"terminal.py"}
 
 
 def test_peer_with_an_invalid_group_is_ignored(store: str) -> None:

@@ -7,9 +7,8 @@ from election import LeaseTerm
 from election.clock import SystemClock, wall_ms
 from election.record import Record
 from politics.worker.history.crashes import shows_unfinished_run
-from politics.worker.history.recorder import local_run
 from politics.worker.history.runs import DONE, FAILED, INTERRUPTED
-from politics.worker.history.writer import HistoryWriter
+from politics.worker.history.writer import HistoryWriter, local_run
 
 
 class CommandRecorder:

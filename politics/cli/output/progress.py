@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from rich.live_render import LiveRender
 from rich.text import Text
 
-from politics.cli.common import out, screen_lines
+from politics.cli.output.terminal import out, screen_lines
 
 
 @contextlib.contextmanager

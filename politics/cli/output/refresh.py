@@ -8,7 +8,8 @@ from rich.live import Live
 from rich.text import Text
 
 from discovery.signals import SignalQueue
-from politics.cli.common import out, pause, screen_lines
+from politics.cli.common import pause
+from politics.cli.output.terminal import out, screen_lines
 
 REFRESH_SECONDS = 1.0
 

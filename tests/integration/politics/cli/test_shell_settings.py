@@ -27,7 +27,7 @@ def test_error_is_printed_with_zero_columns() -> None:
 
 
 def test_zero_size_means_the_size_of_the_terminal() -> None:
-    code = "from politics.cli.common import err, out; out.print(*out.size, *err.size)"
+    code = "from politics.cli.output.terminal import err, out; out.print(*out.size, *err.size)"
     with terminal("env", "COLUMNS=0", "LINES=0", sys.executable, "-c", code, columns=61, rows=17) as shown:
         assert shown.wait() == 0
     assert shown.lines == ["61 17 61 17"]

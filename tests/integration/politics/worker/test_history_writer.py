@@ -6,8 +6,7 @@ import pytest
 
 from politics import run_history
 from politics.worker.history import writer as writer_module
-from politics.worker.history.recorder import local_run
-from politics.worker.history.writer import HistoryWriter
+from politics.worker.history.writer import HistoryWriter, local_run
 from tests.support.registers import client, with_prefix, with_timeout
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import SOON, until

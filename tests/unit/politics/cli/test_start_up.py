@@ -14,15 +14,18 @@ def run_fresh(program: str, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", program, *words], capture_output=True, text=True, timeout=DEADLINE)
 
 
+WORKER = {"politics.worker.token_worker", "politics.runtime.life_cycle"}
+
+
 @pytest.mark.parametrize(
     ("command", "unused"),
     [
-        ("lock", {"politics.worker.token_worker", "politics.runtime.life_cycle"}),
-        ("status", {"politics.worker.token_worker", "politics.runtime.life_cycle"}),
+        ("lock", {*WORKER, "politics.worker.agenda", "politics.worker.cron.schedule", "rich", "sqlite3", "zeroconf"}),
+        ("status", {*WORKER, "election.locks.lock", "election.candidate", "sqlite3"}),
         ("call", {"politics.worker", "election.locks"}),
     ],
 )
-def test_command_does_not_import_the_worker(command: str, unused: set[str]) -> None:
+def test_command_imports_only_what_it_uses(command: str, unused: set[str]) -> None:
     ended = run_fresh("import sys, politics.cli; politics.cli.load(sys.argv[1]); print(*sys.modules)", command)
     assert ended.returncode == 0, ended.stderr
     assert not unused & set(ended.stdout.split())
