@@ -1,17 +1,21 @@
 """A feed resumes from its stored position, and keeps its dead letters."""
 
+import contextlib
 import json
 import sqlite3
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from election import look
+import pytest
+
+from election import BadPolicy, look, open_register
 from election.clock import SystemClock
 from election.testing import FaultyStore
 from politics import feed, items, lines, rows
 from politics.sharing.feeds.position import END_NOT_READ
 from politics.sharing.feeds.state import FeedState
-from tests.released import written_since
+from tests.released import PREVIOUS, run_released, written_since
 from tests.support.commands import politics
 from tests.support.feeds import drained
 from tests.support.samples import TTL, load_sample
@@ -65,3 +69,45 @@ def test_feed_with_unassigned_items_resumes(release):
     assert FeedState.of(look(register, "numbers")).newest.is_unassigned
     with feed("numbers", lambda: list(range(1000)), store=register, lease_ttl=TTL) as batch:
         assert sorted(drained(items(batch))) == list(range(4, 1000))
+
+
+RERUN = """
+import sys
+from politics import feed, items
+
+with feed("imports", lambda: sys.argv[2:], store=sys.argv[1]) as batch:
+    work = items(batch)
+    for name in work:
+        with work:
+            print(name)
+"""
+
+
+def rerun_a_day_later(url: str, names: list[str]) -> list[str]:
+    with contextlib.closing(open_register(url)) as register:
+        cell = register.read("imports")
+        record = look(register, "imports")
+        assert register.swap("imports", replace(record, at_ms=record.at_ms - 86_400_000).encode(), cell.version)
+    with feed("imports", names, store=url) as batch:
+        return drained(items(batch))
+
+
+def test_previous_release_reads_and_keeps_the_checksum_of_leftovers(tmp_path):
+    url = f"sqlite:///{tmp_path}/leases.db"
+    names = [".gitkeep", "a.csv"]
+    with feed("imports", names.copy, store=url) as batch:
+        work = items(batch)
+        for name in work:
+            with work:
+                if name == "a.csv":
+                    names.remove(name)
+    assert run_released(PREVIOUS, RERUN, url, ".gitkeep", folder=tmp_path) == b""
+    assert rerun_a_day_later(url, [".gitkeep"]) == []
+
+
+def test_new_batch_is_refused_after_the_previous_release_has_finished_the_feed(tmp_path):
+    url = f"sqlite:///{tmp_path}/leases.db"
+    assert run_released(PREVIOUS, RERUN, url, "a.csv", "b.csv", folder=tmp_path).split() == [b"a.csv", b"b.csv"]
+    assert rerun_a_day_later(url, ["a.csv", "b.csv"]) == []
+    with pytest.raises(BadPolicy, match="own name"):
+        rerun_a_day_later(url, ["c.csv"])

@@ -34,7 +34,7 @@ def rehearsal_with_processes():
         process.endpoint = endpoint
         address = f"near://{process.number}"
         servers[address] = process
-        return SimpleNamespace(address=address, close=process.disconnect)
+        return SimpleNamespace(address=address, id=str(process.number), close=process.disconnect)
 
     def connect(_client, address, _clock, policy):
         return Connection(servers[address], clock, policy)
