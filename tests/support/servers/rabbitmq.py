@@ -12,7 +12,7 @@ from kombu import Connection
 
 from tests.support.processes import free_port
 from tests.support.servers.base import ServerProcess, find_program
-from tests.support.waiting import SOON
+from tests.support.waiting import DEADLINE, SOON
 
 FOLDERS = ("/usr/lib/rabbitmq/bin", "/opt/homebrew/sbin", "/usr/local/sbin")
 """Searched before PATH, where Debian has a wrapper that changes the user and the environment."""
@@ -67,6 +67,7 @@ class RabbitMQ(ServerProcess):
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": erlang,
             "RABBITMQ_SERVER_CODE_PATH": f"{here}/modules",
         }
+        self._node, self._environment = node, environment
         # Crash dumps are written to the working directory.
         super().__init__(port, [program], Path(here), env=environment, cwd=here, stdin=subprocess.DEVNULL)
 
@@ -77,6 +78,24 @@ class RabbitMQ(ServerProcess):
     def connection(self) -> Any:
         """Return a new connection, which the caller must close."""
         return Connection(self.url, connect_timeout=SOON, transport_options={"confirm_publish": True})
+
+    def set_memory_alarm(self, is_on: bool) -> None:
+        """Make the broker block all publishers, or let them go on. A restart ends the alarm too."""
+        limit = "{absolute, 1}" if is_on else "0.9"
+        call = f"ok = rpc:call('{self._node}', vm_memory_monitor, set_vm_memory_high_watermark, [{limit}]), halt()."
+        command = [
+            "erl",
+            "-noinput",
+            "+S",
+            "1:1",
+            "-sname",
+            "control@localhost",
+            "-dist_listen",
+            "false",
+            "-eval",
+            call,
+        ]
+        subprocess.run(command, env=self._environment, cwd=self._temporary, check=True, timeout=DEADLINE)
 
     def answers(self) -> bool:
         """Try one connection. kombu's `connect` would retry after two seconds."""
