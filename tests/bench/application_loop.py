@@ -2,9 +2,7 @@
 
 Only the CPU time of the loop's own thread counts. `bursts` measures the whole process.
 
-If anything keeps a run's context, the run searches all tasks for leftovers. That search needs Python 3.12 or later:
-
-    make .venv/3.15/installed && .venv/3.15/bin/python -m tests.bench application_loop
+If anything keeps a run's context, the run searches all tasks for leftovers.
 """
 
 import contextlib
@@ -42,8 +40,7 @@ def cpu_row(what: str, idle_tasks: int, job: str = "job", aim: str = "") -> Row:
 
 
 def rows() -> Iterator[Row]:
-    python = f"Python {sys.version_info.major}.{sys.version_info.minor}"
-    yield cpu_row(f"{RUNS:,} async runs, CPU of the application's loop, {python}", 0, aim="<= 3")
+    yield cpu_row(f"{RUNS:,} async runs, CPU of the application's loop", 0, aim="<= 3")
     yield cpu_row(f"the same beside {IDLE_TASKS:,} idle tasks", IDLE_TASKS)
     yield cpu_row("the same, if each run leaves a callback behind", IDLE_TASKS, "job_with_callback")
 

@@ -110,7 +110,7 @@ def test_mutual_tls(scheme, server, tmp_path):
 def test_parent_and_forked_child_exit_with_an_open_register(server):
     code = """
 import os, sys, warnings
-warnings.simplefilter("ignore")  # Python 3.12 and later warn about forking with threads
+warnings.simplefilter("ignore")  # Python warns about forking with threads
 from election import open_register
 register = open_register(sys.argv[1])
 register.swap("a", b"", None)

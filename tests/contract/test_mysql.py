@@ -394,7 +394,7 @@ def test_server_without_tls_is_rejected_if_tls_is_required(opened: Opened) -> No
                 queue.put(1)
             assert not caught.value.permanent
     assert error.permanent
-    assert re.search("not support TLS|SSL is required", str(error))
+    assert "SSL is required" in str(error)
 
 
 def test_status_and_doctor_redact_the_password(mysql: MySQLServer, opened: Opened, name: str) -> None:

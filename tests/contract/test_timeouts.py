@@ -32,8 +32,6 @@ from tests.contract.conftest import kinds
 from tests.support.processes import python, suspend
 from tests.support.waiting import DEADLINE, SOON, STEADY_TTL, until
 
-pytestmark = pytest.mark.slow
-
 TIMEOUT = 1.0
 STORE_TIMEOUT = 0.5
 MANY = 40

@@ -1,4 +1,4 @@
-"""A fleet of the last release that has no key takes the upgrade steps, one host at a time."""
+"""Hosts of the last release and of the current one use each other, whether their shared key is optional or required."""
 
 import sys
 
@@ -10,10 +10,10 @@ from tests.support.processes import running
 KEY = {"POLITICS_SHARED_KEY": "k" * 32}
 OPTIONAL_KEY = KEY | {"POLITICS_SHARED_KEY_MODE": "optional"}
 STEPS = {
-    "no key": (PREVIOUS, {}),
-    "key added": (PREVIOUS, OPTIONAL_KEY),
-    "upgraded": ("today", OPTIONAL_KEY),
-    "key required": ("today", KEY),
+    "key optional": (PREVIOUS, OPTIONAL_KEY),
+    "key required": (PREVIOUS, KEY),
+    "upgraded, key optional": ("today", OPTIONAL_KEY),
+    "upgraded, key required": ("today", KEY),
 }
 HOST = """
 import sys
@@ -30,17 +30,14 @@ with Registry("office", store=store) as registry, Shared(me, lambda: [me], store
 """
 
 
-@pytest.mark.parametrize(
-    "steps",
-    [("no key", "key added"), ("key added", "upgraded"), ("upgraded", "key required"), ("key added", "key required")],
-    ids=" and ".join,
-)
-def test_hosts_at_neighboring_steps_call_and_borrow_from_each_other(steps, versions, tmp_path):
+@pytest.mark.parametrize("after", ["upgraded, key optional", "upgraded, key required"])
+@pytest.mark.parametrize("before", ["key optional", "key required"])
+def test_hosts_call_and_borrow_from_each_other(before, after, versions, tmp_path):
     def host(step, name, other):
         version, variables = STEPS[step]
         command = [*versions[version], sys.executable, "-c", HOST, f"sqlite:///{tmp_path}/store.db", name, other]
         return running(*command, env=variables | {"XDG_STATE_HOME": str(tmp_path / name)})
 
-    with host(steps[0], "a", "b") as behind, host(steps[1], "b", "a") as ahead:
+    with host(before, "a", "b") as behind, host(after, "b", "a") as ahead:
         behind.line("used ['b'] ['b'] ['b']")
         ahead.line("used ['a'] ['a'] ['a']")

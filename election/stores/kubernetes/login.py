@@ -302,11 +302,10 @@ def _headers(user: Json, token: str) -> list[tuple[str, str]]:
 
 
 def _tls_context(cluster: Json, ca: bytes, credential: Credential) -> ssl.SSLContext:
-    """Load the certificates once. urllib3's own context would reject the CAs of many clusters on Python 3.13."""
+    """Load the certificates once. urllib3's own context would reject the CAs of many clusters."""
     with no_fork:
         context = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a cluster's CA is often an intermediate, without its root
     if cluster.get("insecure-skip-tls-verify"):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

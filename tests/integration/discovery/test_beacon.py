@@ -40,7 +40,7 @@ with Beacon(["127.0.0.1"], period=float(sys.argv[2])) as beacon:
 FORKING = """
 import os, warnings
 from discovery import Beacon
-warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 and later warn about forking with threads
+warnings.simplefilter("ignore", DeprecationWarning)  # Python warns about forking with threads
 with Beacon(["127.0.0.1"]) as beacon:
     announcement = beacon.announce("fork", {})
     if not (child := os.fork()):

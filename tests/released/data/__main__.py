@@ -37,4 +37,5 @@ if __name__ == "__main__":
                 (folder / "write.py").write_text(script)
                 subprocess.run([sys.executable, "write.py"], cwd=folder, env=env, check=True)
             shutil.rmtree(folder / "__pycache__", ignore_errors=True)
-            shutil.copytree(folder, DATA / release, dirs_exist_ok=True)
+            shutil.rmtree(DATA / release)  # some names differ in each run
+            shutil.copytree(folder, DATA / release)

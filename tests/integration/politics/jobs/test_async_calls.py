@@ -29,8 +29,6 @@ from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.proxy import Proxy
 from tests.support.waiting import DEADLINE, until
 
-pytestmark = pytest.mark.dependency
-
 ASYNC_DRIVERS = {"postgresql": "asyncpg", "mysql": "aiomysql", "sqlite": "aiosqlite"}
 
 

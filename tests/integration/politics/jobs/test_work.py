@@ -274,8 +274,7 @@ def test_parent_renews_the_lease_of_a_blocked_child(site: Site) -> None:
     assert worker.stop() == 0
 
 
-def test_dead_child_is_replaced_without_waitid(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Simulates macOS with Python 3.11 or 3.12."""
+def test_dead_child_is_replaced_on_macos(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     worker = site.work("--processes", 1, "--queues", "alone", env=elsewhere("darwin"))
     first = site.later("whoami", queue="alone").result(DEADLINE)

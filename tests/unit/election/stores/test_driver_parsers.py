@@ -124,7 +124,6 @@ def test_url_means_what_it_means_to_its_driver(scheme: str, driver: Callable[[st
 LIBPQ = "postgresql"
 SQLALCHEMY = "postgresql+psycopg"
 BOTH = (LIBPQ, SQLALCHEMY)
-DECODES_DATABASE = pytest.mark.skipif(sqlalchemy.__version__.startswith("2.0."), reason="only 2.1 decodes the name")
 VARIABLES = {"PGHOST": "env.example.com", "PGPORT": "7000", "PGDATABASE": "env", "PGOPTIONS": "-c search_path=env"}
 
 
@@ -159,7 +158,7 @@ def variables(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
         # Encoded values
         (BOTH, "app%40a:p+%2B%2F@a/shop+1"),
         ([LIBPQ], "a/my%20shop"),
-        pytest.param([SQLALCHEMY], "a/my%20shop", marks=DECODES_DATABASE),
+        ([SQLALCHEMY], "a/my%20shop"),
         (BOTH, "/shop?host=%2Frun%2Fpostgresql&port=6000"),
         (BOTH, "/shop?host=/cloudsql/project:region:instance"),
         (BOTH, "a/shop?options=-c%20search_path%3Dbilling%2Cpublic"),

@@ -347,9 +347,6 @@ def test_late_sunset_has_its_own_time(minutes_late):
     assert headers_at(agenda(entries, Position.first(start)), due + minutes_late * 60 * SECOND) == [due]
 
 
-del test_sunsets, test_late_sunset_has_its_own_time
-
-
 def test_successor_with_a_lagging_clock_is_only_late() -> None:
     ahead = agenda({"a": 10}, Position.first(NOON))
     sent = send_until(ahead, NOON, NOON + 25 * SECOND)
@@ -488,7 +485,7 @@ def test_scheduler_is_found_by_its_short_name(setting: str, tmp_path: Path, monk
     (package / "METADATA").write_text("Metadata-Version: 2.1\nName: entries\nVersion: 1.0\n")
     (package / "entry_points.txt").write_text(f"[celery.beat_schedulers]\ntable = {__name__}:Entries\n")
     monkeypatch.syspath_prepend(tmp_path)
-    getattr(load_extension_class_names, "cache_clear", lambda: None)()  # Celery 5.7 caches entry points
+    load_extension_class_names.cache_clear()  # Celery caches entry points
     app = Celery("shop", set_as_current=False)
     app.conf.update({"politics_store": MemoryRegister(), setting: "table"})
     assert list(LeaderScheduler(app).schedule) == ["of the table"]

@@ -1,7 +1,4 @@
-"""Everything that takes the application's callable or class copes with the annotations of Python 3.14 and later.
-
-Those versions evaluate an annotation only on demand. Earlier ones run the same tests with every name defined.
-"""
+"""Everything that takes the application's callable or class copes with annotations that cannot be evaluated."""
 
 import functools
 import sys
@@ -42,7 +39,7 @@ import attrs
 
 from politics import Scheduler, ShardWorker, StaticQueueWorker, Term, TokenWorker
 
-if TYPE_CHECKING or sys.version_info < (3, 14):
+if TYPE_CHECKING:
     from decimal import Decimal as Customer
 
 LIMIT = 100

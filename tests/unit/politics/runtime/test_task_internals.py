@@ -1,29 +1,13 @@
-"""asyncio's private attributes still say what we read from them. `make pythons` runs this on every supported Python."""
+"""asyncio's private attributes still say what we read from them."""
 
 import asyncio
 import contextvars
-import sys
 
 import pytest
 
 from politics.runtime import task_internals as internals
 
-# Since Python 3.14, `current_task()` does not see a task that is implemented in Python, so no program can use those.
-TASK_CLASSES = ["C"] if sys.version_info >= (3, 14) else ["C", "Python"]
 tenant = contextvars.ContextVar("tenant", default=None)
-
-
-@pytest.fixture(params=TASK_CLASSES)
-def run(request):
-    """Return a function like `asyncio.run`, for each implementation of `Task`."""
-    task_class = asyncio.Task if request.param == "C" else asyncio.tasks._PyTask
-
-    def run(main):
-        with asyncio.Runner() as runner:
-            runner.get_loop().set_task_factory(lambda loop, work, **options: task_class(work, loop=loop, **options))
-            runner.run(main())
-
-    return run
 
 
 async def forever():
@@ -43,7 +27,7 @@ async def awaiting(awaitable):
     await awaitable
 
 
-def test_context_is_the_tasks_own_and_not_that_of_a_callback(run):
+def test_context_is_the_tasks_own_and_not_that_of_a_callback():
     async def main():
         tenant.set("task")
         task = asyncio.create_task(forever())
@@ -53,10 +37,10 @@ def test_context_is_the_tasks_own_and_not_that_of_a_callback(run):
         await settle()
         assert internals.context_of(task)[tenant] == "task"
 
-    run(main)
+    asyncio.run(main())
 
 
-def test_branch_is_abandoned_once_a_gather_around_it_has_failed(run):
+def test_branch_is_abandoned_once_a_gather_around_it_has_failed():
     async def main():
         branch, nested, shielded, awaited, alone = tasks = [asyncio.create_task(forever()) for _ in range(5)]
         failing = asyncio.gather(branch, asyncio.gather(nested), asyncio.shield(shielded), fail())
@@ -67,10 +51,10 @@ def test_branch_is_abandoned_once_a_gather_around_it_has_failed(run):
         assert [task for task in tasks if internals.is_abandoned_branch(task)] == [branch, nested]
         assert not alone.done()
 
-    run(main)
+    asyncio.run(main())
 
 
-def test_branch_is_abandoned_while_its_canceled_gather_still_waits(run):
+def test_branch_is_abandoned_while_its_canceled_gather_still_waits():
     async def survive_once():
         try:
             await forever()
@@ -85,7 +69,7 @@ def test_branch_is_abandoned_while_its_canceled_gather_still_waits(run):
         await settle()
         assert (gather.done(), internals.is_abandoned_branch(branch)) == (False, True)
 
-    run(main)
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize(
@@ -99,7 +83,7 @@ def test_branch_is_abandoned_while_its_canceled_gather_still_waits(run):
     ],
     ids=["await", "shield", "gather", "wait", "wait_for"],
 )
-def test_waiters_are_counted_but_callbacks_and_failed_gathers_are_not(run, wait_for):
+def test_waiters_are_counted_but_callbacks_and_failed_gathers_are_not(wait_for):
     async def main():
         task = asyncio.create_task(forever())
         task.add_done_callback({task}.discard)
@@ -110,10 +94,10 @@ def test_waiters_are_counted_but_callbacks_and_failed_gathers_are_not(run, wait_
         await settle()
         assert (internals.count_waiters(task), waiter.done()) == (1, False)
 
-    run(main)
+    asyncio.run(main())
 
 
-def test_awaited_tasks_are_those_that_a_cancellation_would_reach(run):
+def test_awaited_tasks_are_those_that_a_cancellation_would_reach():
     async def main():
         inner, shielded = asyncio.create_task(forever()), asyncio.create_task(forever())
         middle = asyncio.create_task(awaiting(inner))
@@ -121,10 +105,10 @@ def test_awaited_tasks_are_those_that_a_cancellation_would_reach(run):
         await settle()
         assert set(internals.awaited_tasks(outer)) == {middle, inner}
 
-    run(main)
+    asyncio.run(main())
 
 
-def test_tasks_of_a_wait_are_found_before_and_after_its_cancellation(run):
+def test_tasks_of_a_wait_are_found_before_and_after_its_cancellation():
     errors = []
 
     async def job(task):
@@ -144,10 +128,10 @@ def test_tasks_of_a_wait_are_found_before_and_after_its_cancellation(run):
         await waiter
         assert internals.tasks_of_wait(internals.frames_of_error(errors[0]), lambda _caller: True) == [task]
 
-    run(main)
+    asyncio.run(main())
 
 
-def test_only_a_bare_wait_has_no_work(run):
+def test_only_a_bare_wait_has_no_work():
     async def main():
         bare = [asyncio.sleep(3600), asyncio.Event().wait(), asyncio.Queue().get()]
         working = [forever(), asyncio.wait_for(asyncio.sleep(3600), 3600), asyncio.wait([asyncio.Future()])]
@@ -156,4 +140,4 @@ def test_only_a_bare_wait_has_no_work(run):
         assert list(map(internals.only_waits, tasks)) == [True] * 3 + [False] * 3
         assert internals.describe_work(tasks[3])[0] == "forever"
 
-    run(main)
+    asyncio.run(main())

@@ -52,7 +52,7 @@ def pack(order: Order, parcel: Parcel): ...
 @pytest.fixture(params=["postponed", "the interpreter's default"])
 def app(request, monkeypatch):
     source = APPLICATION
-    if request.param == "postponed" or sys.version_info < (3, 14):  # these versions evaluate annotations eagerly
+    if request.param == "postponed":
         source = "from __future__ import annotations\n" + source
     module = types.ModuleType("billing")
     monkeypatch.setitem(sys.modules, "billing", module)
