@@ -1,13 +1,16 @@
 """Jobs that never check their term, in the simulation. `test_simulation.py` checks that the broken rules are caught."""
 
+import pytest
+
 from tests.simulation.runner import worlds
 from tests.simulation.store import TTL
-from tests.simulation.unchecked_jobs import UNCHECKED_FAULTS, UncheckedJobWorld
+from tests.simulation.unchecked_jobs import DEPLOY_FAULTS, STALL_FAULTS, UNCHECKED_FAULTS, UncheckedJobWorld
 from tests.simulation.world import LEADER, Fault
 
 
-def test_job_has_ended_before_the_next_term_under_random_faults():
-    done = worlds(20_000, kinds=UNCHECKED_FAULTS, make=UncheckedJobWorld, seconds=30.0)
+@pytest.mark.parametrize("kinds", [UNCHECKED_FAULTS, STALL_FAULTS, DEPLOY_FAULTS], ids=["any", "stalls", "deployments"])
+def test_job_has_ended_before_the_next_term_under_random_faults(kinds):
+    done = worlds(20_000, kinds=kinds, make=UncheckedJobWorld, seconds=30.0)
     assert sum(world.endings.total() for world in done) > 0, "no job had to be stopped"
 
 

@@ -1,0 +1,91 @@
+"""`LineTracer`: has a job's thread call us before each line of some functions, through `sys.monitoring`.
+
+`loop_checks.py` raises there, and `pauses.py` waits. A function that no tracer watches runs at full speed.
+"""
+
+import contextlib
+import functools
+import sys
+import threading
+from collections import Counter
+from collections.abc import Callable
+from types import CodeType, FrameType
+
+from election.runtime.forks import call_after_fork
+
+_TOOL_IDS = (4, 3)  # Python assigns 0, 1, 2 and 5 to debuggers, coverage, profilers and optimizers
+
+_tracers = dict[int, tuple["LineTracer", ...]]()
+"""Thread ID -> its tracers that watch something."""
+_watchers = Counter[int]()
+"""How many tracers watch each function, by `id`, because two can be equal. Python monitors it for all threads."""
+_lock = threading.RLock()  # a finalizer may run a watched line at any time
+
+
+class LineTracer:
+    """Calls `on_line` with the frame, on the thread that has created it. Its methods are thread-safe.
+
+    `on_line` also gets that thread's lines in functions that only another tracer watches.
+    """
+
+    def __init__(self, on_line: Callable[[FrameType], None]) -> None:
+        self._on_line: Callable[[FrameType], None] | None = on_line
+        self._ident = threading.get_ident()
+        self._codes = dict[int, CodeType]()
+
+    def watch(self, code: CodeType) -> None:
+        """Add a function. Does nothing after `close`, or if other tools have taken both of our IDs."""
+        with _lock:
+            tool = _tool_id()
+            if tool is None or self._on_line is None or id(code) in self._codes:
+                return
+            if not self._codes:
+                _tracers[self._ident] = (*_tracers.get(self._ident, ()), self)
+            self._codes[id(code)] = code
+            _watchers[id(code)] += 1
+            sys.monitoring.set_local_events(tool, code, sys.monitoring.events.LINE)
+
+    def clear(self) -> None:
+        """Watch nothing, until `watch` is called again."""
+        with _lock:
+            if others := tuple(tracer for tracer in _tracers.pop(self._ident, ()) if tracer is not self):
+                _tracers[self._ident] = others
+            while self._codes:
+                key, code = self._codes.popitem()
+                _watchers[key] -= 1
+                if not _watchers[key] and (tool := _tool_id()):
+                    del _watchers[key]
+                    sys.monitoring.set_local_events(tool, code, sys.monitoring.events.NO_EVENTS)
+
+    def close(self) -> None:
+        """Watch nothing ever again."""
+        self._on_line = None  # it refers to our owner, and a cycle would keep the job's term alive
+        self.clear()
+
+
+@functools.cache
+def _tool_id() -> int | None:
+    for tool in _TOOL_IDS:
+        with contextlib.suppress(ValueError):  # it is taken
+            sys.monitoring.use_tool_id(tool, "politics")
+            sys.monitoring.register_callback(tool, sys.monitoring.events.LINE, _on_line_event)
+            return tool
+    return None
+
+
+def _on_line_event(_code: CodeType, _line: int) -> None:
+    for tracer in _tracers.get(threading.get_ident(), ()):
+        if on_line := tracer._on_line:
+            on_line(sys._getframe(1))
+
+
+def _close_all_after_fork() -> None:
+    """A job's child has no lease to stop or to pause for."""
+    global _lock
+    _lock = threading.RLock()
+    for tracers in list(_tracers.values()):
+        for tracer in tracers:
+            tracer.close()
+
+
+call_after_fork(_close_all_after_fork)
