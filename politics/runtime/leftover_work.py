@@ -4,11 +4,12 @@ A pool does not know who has submitted a call. So we wait for all the calls that
 no later one: the application's requests can keep a pool busy forever.
 """
 
+import contextlib
 import gc
 import sys
 import threading
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING
 
 from politics.runtime.processes.slow_exit import EXIT_SECONDS, thread_pool_workers, threads_to_wait_for
@@ -20,6 +21,19 @@ if TYPE_CHECKING:
 
 RUNNING_SECONDS = 3 * EXIT_SECONDS
 """The longest wait once no call is queued. A process that is exiting ends before then, with the lease still held."""
+_waiting = list[threading.Thread]()
+"""The threads that are waiting for jobs to end."""
+
+
+@contextlib.contextmanager
+def waiting_for_jobs() -> Iterator[None]:
+    """Keep stopped jobs from waiting for this thread in turn, or for its call in a pool, as in `to_thread(stop)`."""
+    thread = threading.current_thread()
+    _waiting.append(thread)
+    try:
+        yield
+    finally:
+        _waiting.remove(thread)
 
 
 def wait_for_pools_and_threads(older_threads: Collection[threading.Thread]) -> None:
@@ -37,10 +51,12 @@ def wait_for_backlog() -> None:
 
 
 def _wait(calls: list[Future[object]], threads: list[threading.Thread]) -> None:
+    waiting_in_pools = {thread for thread in _waiting if thread in thread_pool_workers()}  # each has one of the calls
     end = time.monotonic() + RUNNING_SECONDS
     while time.monotonic() < end:
         calls = [call for call in calls if not call.done()]
-        if not (calls or any(may_work(frame_of(thread.ident)) for thread in threads)):
+        has_calls = len(calls) > len(waiting_in_pools.intersection(_waiting))
+        if not (has_calls or any(may_work(frame_of(thread.ident)) for thread in threads if thread not in _waiting)):
             return
         if any(map(_is_queued, calls)):
             end = time.monotonic() + RUNNING_SECONDS
