@@ -16,16 +16,16 @@ from tests.support.waiting import DEADLINE, STEADY_TTL, until
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="child processes are found through /proc")
 
 PROGRAM = """
-import atexit, logging, os, subprocess, threading, time
+import asyncio, atexit, logging, os, socket, subprocess, threading, time
 
 def note(text):
     with open("notes", "a") as notes:
         notes.write(text + "\\n")
 
-def note_state():
+def note_state(when="at exit"):
     from election import open_register
     from election.cell import read_record
-    note("at exit: " + read_record(open_register(os.environ["POLITICS_STORE"]), "job")[0].state)
+    note(when + ": " + read_record(open_register(os.environ["POLITICS_STORE"]), "job")[0].state)
 
 atexit.register(note_state)  # before ours, so it runs after them
 
@@ -61,6 +61,39 @@ def loop_over_a_pool():
     task = pool.submit(one_step)
     while not task.done():
         time.sleep(0.05)
+
+pool = ThreadPoolExecutor(1)
+
+def beside_an_idle_pool():
+    pool.submit(int).result()
+    loop()
+
+def when_released():
+    while not os.path.exists("release"):
+        time.sleep(0.01)
+    note("leftover")
+
+def beside_a_backlog():
+    pool.submit(when_released)
+    pool.submit(note, "leftover")
+    loop()
+
+def beside_a_thread():
+    threading.Thread(target=when_released).start()
+    loop()
+
+def stop_on_request(worker):
+    worker.start()
+    while not os.path.exists("stop"):
+        time.sleep(0.01)
+    asyncio.run(asyncio.to_thread(worker.stop))
+    note_state("after stop")
+
+def listening():
+    server = socket.create_server(("127.0.0.1", int(open("port").read())))
+    server.set_inheritable(True)  # as Werkzeug does
+    open("port", "w").write(str(server.getsockname()[1]))
+    one_step()
 
 def command():
     script = "trap 'echo terminated >> notes' TERM; echo started >> notes; while :; do sleep 0.1; done"
@@ -189,13 +222,55 @@ def test_shutdown_that_leaves_the_lease_to_expire_is_not_a_crash(apps, old_store
 
 
 @pytest.mark.real_time(reason="the wait for a loop is limited")
-@pytest.mark.parametrize(("job", "options"), [("loop", ""), ("inner_loop", ""), ("loop", "on_failover='skip'")])
+@pytest.mark.parametrize(
+    ("job", "options"),
+    [("loop", ""), ("inner_loop", ""), ("loop", "on_failover='skip'"), ("beside_an_idle_pool", "")],
+)
 def test_loop_that_outlasts_a_shutdown_ends_between_two_items(apps, old_store, job, options):
     app = start(apps, job, f"Job(grace=1.5, {options}).process()", ttl=60)
     app.terminate()
     assert app.wait(DEADLINE) == 0
     assert apps.read("notes").splitlines()[-3:] == ["finished", "cleaned up", "at exit: open"]
     assert "was interrupted" in apps.read("log")
+
+
+@pytest.mark.parametrize(("job", "leftovers"), [("beside_a_backlog", 2), ("beside_a_thread", 1)])
+def test_stopped_job_keeps_its_lease_for_the_work_that_it_has_left(apps, old_store, job, leftovers):
+    start(apps, job, "stop_on_request(Job()); threading.Event().wait()", ttl=60)
+    (apps.folder / "stop").touch()
+    apps.wait_for("notes", "cleaned up")
+    apps.wait_for("notes", "after stop: held")
+    with closing(open_register(old_store)) as store:
+        assert read_record(store, "job")[0].state is State.HELD
+        (apps.folder / "release").touch()
+        until(lambda: read_record(store, "job")[0].state is State.OPEN, "the release")
+    assert apps.read("notes").count("leftover") == leftovers
+
+
+@pytest.mark.real_time(reason="the wait for a loop is limited")
+def test_stopped_job_does_not_wait_for_the_pool_that_stops_it(apps):
+    start(apps, "loop", "stop_on_request(Job(grace=3))", ttl=60)
+    (apps.folder / "stop").touch()
+    apps.wait_for("notes", "after stop")
+    assert "after stop: open" in apps.read("notes")
+
+
+@pytest.mark.real_time(reason="the wait for a loop is limited")
+@pytest.mark.parametrize("options", ["", "isolate_runs=True"])
+def test_loop_that_outlasts_its_time_limit_ends_between_two_items(apps, options):
+    app = start(apps, "loop", f"Job(time_limit=1, grace=1.5, {options}).process()", ttl=60)
+    apps.wait_for("log", "TimeLimitExceeded")
+    notes = apps.read("notes").splitlines()
+    assert notes[notes.index("cleaned up") - 1] == "finished"
+    assert app.poll() is None
+
+
+def test_restarted_worker_serves_its_port_again(apps):
+    (apps.folder / "port").write_text("0")
+    start(apps, "listening", "pass", "-m", "politics", "run")
+    end_the_term(apps)
+    apps.wait_for("notes", "started", count=2)
+    assert "already in use" not in apps.read("log")
 
 
 def test_hung_thread_pool_keeps_the_lease_but_not_the_process_after_a_shutdown(apps, old_store):

@@ -1,4 +1,4 @@
-"""The sequence that stops a job, as a table. Each job is asked at second 100, with 10 s of grace and 4 s for an item."""
+"""The sequence that stops a job, as a table. Each is asked at second 100, with 10 s of grace and 4 s for an item."""
 
 import math
 
