@@ -120,7 +120,7 @@ def test_interrupted_report_is_written_once_by_the_next_leader(
     fake_clock.advance(3)
     fake_clock.pause(first)
     assert reports(tmp_path) == []
-    fake_clock.advance(30)
+    fake_clock.advance(120)  # a failover in mid-run takes one and a half leases
     written = reports(tmp_path)
     assert [night for night, _ in written] == ["2030-06-01"]
     if wakes:
