@@ -80,8 +80,9 @@ def test_branch_is_abandoned_while_its_canceled_gather_still_waits():
         lambda task: asyncio.gather(task, return_exceptions=True),
         lambda task: asyncio.wait([task]),
         lambda task: asyncio.wait_for(task, 3600),
+        lambda task: next(asyncio.as_completed([task])),
     ],
-    ids=["await", "shield", "gather", "wait", "wait_for"],
+    ids=["await", "shield", "gather", "wait", "wait_for", "as_completed"],
 )
 def test_waiters_are_counted_but_callbacks_and_failed_gathers_are_not(wait_for):
     async def main():
