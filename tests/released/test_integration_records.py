@@ -4,6 +4,7 @@ import contextlib
 import queue
 import time
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 from apscheduler.schedulers.background import BackgroundScheduler
 from celery import Celery
@@ -41,6 +42,7 @@ def test_celery_beat_catches_up_and_keeps_its_phase(store: str) -> None:
 
         until(in_rhythm)
     assert ticks[0] < started_at
+    until(lambda: not Path(f"{store.removeprefix('sqlite:///')}-wal").exists(), "beat to close the store")
 
 
 @written_since("0.2.0")
