@@ -20,7 +20,7 @@ GUIDES = {
     "Django": "web-applications",
     "preload": "web-applications",
     "cancel": "troubleshooting",
-    "timeout": "failures",
+    "timeout": "stopping",
     "logging": "web-applications",
     "politics status": "cli",
 }
