@@ -159,7 +159,7 @@ def lock(
       126  COMMAND is not executable
       127  COMMAND was not found
 
-    Example: politics lock report --once-per 1d --store redis://localhost -- make-report
+    Example: politics lock report --once-per 1d --ttl 120 --store redis://localhost -- make-report
     """
     require_watchdog(f"use `with Lock({name!r}):` in a Python program")
     name = shorten_name(name)
