@@ -114,6 +114,35 @@ def test_permission_denied_fails_at_start(mode: int, why: str) -> None:
     assert "write permission" in ended.stderr
 
 
+WRITE_AS_NOBODY = """
+import os, sys
+import election.stores.sqlite.register
+from election import open_register
+
+register = open_register(f"sqlite:///{sys.argv[1]}")
+os.setgroups([])
+os.setgid(65534)
+os.setuid(65534)
+register.swap("b", b"", None)
+"""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can switch users")
+@pytest.mark.parametrize("mode", [0o660, 0o664])
+def test_wal_file_of_another_group_names_the_remedy(mode: int) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder) / "leases.db"
+        path.touch()
+        path.chmod(mode)
+        path.parent.chmod(0o777)
+        with contextlib.closing(open_register(f"sqlite:///{path}")) as register:
+            register.read("a")  # creates the -wal and -shm files, with this user's group
+            os.chown(path, 0, 65534)
+            command = [sys.executable, "-c", WRITE_AS_NOBODY, str(path)]
+            ended = warm.run(command, capture_output=True, text=True, timeout=60)
+    assert "chmod g+s" in ended.stderr
+
+
 def test_permanent_error_after_a_successful_start_is_retried(tmp_path: Path) -> None:
     path = tmp_path / "leases.db"
     with contextlib.closing(open_register(f"sqlite:///{path}")) as register:
