@@ -54,7 +54,7 @@ def test_built_in_scheme_reads_no_entry_point(monkeypatch):
     [
         ("removing://localhost", "acme .* and faulty"),
         ("broken://localhost", "faulty.*absent_module"),
-        ("absent://me:hush/hush@localhost", "install.*acme-2://"),
+        ("absent://me:hush/hush@localhost", "(?s)install.*acme-2://"),
         ("acme-2:hush", "start with"),
         ("acme-2://localhost?prefix=", "prefix must"),
         ("acme-2://localhost?prefix=a?sig=hush", "prefix must"),
