@@ -87,11 +87,17 @@ def test_connection_to_another_file_is_rejected(tmp_path: Path) -> None:
     place = f"sqlite:///{tmp_path}"
     (tmp_path / "link.db").symlink_to(tmp_path / "jobs.db")
     with Queue(f"{place}/jobs.db") as queue:
-        with create_engine(f"{place}/shop.db").begin() as other, pytest.raises(BadJob, match=r"jobs\.db, .*shop\.db$"):
+        with (
+            create_engine(f"{place}/shop.db", poolclass=NullPool).begin() as other,
+            pytest.raises(BadJob, match=r"jobs\.db, .*shop\.db$"),
+        ):
             queue.put("lost", on=other)
-        with create_engine("sqlite://").begin() as other, pytest.raises(BadJob, match=r"in memory$"):
+        with (
+            create_engine("sqlite://", poolclass=NullPool).begin() as other,
+            pytest.raises(BadJob, match=r"in memory$"),
+        ):
             queue.put("lost", on=other)
-        with create_engine(f"{place}/link.db").begin() as same:
+        with create_engine(f"{place}/link.db", poolclass=NullPool).begin() as same:
             queue.put("found", on=same)
         assert drained(queue) == ["found"]
 
@@ -106,7 +112,10 @@ def test_connection_to_another_database_is_rejected(empty: str) -> None:
     with Queue(empty) as queue:
         with there.begin() as wrong, pytest.raises(BadJob, match=f", not to {other}$"):
             queue.put("lost", on=wrong)
-        with create_engine("sqlite://").begin() as file, pytest.raises(BadJob, match="not to a sqlite"):
+        with (
+            create_engine("sqlite://", poolclass=NullPool).begin() as file,
+            pytest.raises(BadJob, match="not to a sqlite"),
+        ):
             queue.put("lost", on=file)
         with here.begin() as same:
             queue.put("found", on=same)
