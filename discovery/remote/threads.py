@@ -1,7 +1,7 @@
 """Awaits blocking operations from asyncio.
 
-Each operation gets a dedicated thread. In a pool, such as `asyncio.to_thread` uses, waiting borrowers could occupy
-every thread while the holder needs one to return its loan.
+An operation never waits for a thread. In a bounded pool, such as `asyncio.to_thread` uses, waiting borrowers could
+occupy every thread while the holder needs one to return its loan. A `ThreadPoolExecutor` would also delay the exit.
 """
 
 import asyncio
@@ -10,12 +10,45 @@ import contextvars
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from functools import partial
+from queue import Empty, SimpleQueue
 
 from discovery.remote.cancellation import CancelScope
+from election.runtime.forks import ProcessLocal
+
+THREAD_IDLE_SECONDS = 1.0
+"""How long a thread waits for another operation. Starting one costs more than a remote call."""
+
+_Inbox = SimpleQueue[Callable[[], object]]
+_idle_threads = ProcessLocal(list[_Inbox])
+"""The inbox of each idle thread. Whoever removes one must put work into it, unless that is the thread itself."""
+
+
+def _start(work: Callable[[], object]) -> None:
+    """Call `work`, which must not raise, on an idle thread or else on a new one."""
+    try:
+        inbox = _idle_threads.get().pop()
+    except IndexError:
+        inbox = _Inbox()
+        threading.Thread(target=_serve, args=(inbox,), name="awaited call", daemon=True).start()
+    inbox.put(work)
+
+
+def _serve(inbox: _Inbox) -> None:
+    idle = _idle_threads.get()
+    while True:
+        try:
+            inbox.get(timeout=THREAD_IDLE_SECONDS)()  # without a variable, which would keep the result alive
+        except Empty:
+            with contextlib.suppress(ValueError):  # an operation has just chosen this thread
+                idle.remove(inbox)
+                return
+        else:
+            idle.append(inbox)
 
 
 class BlockingOperation[T]:
-    """A function that runs on its own thread, starting now. Create it on the event loop that will await it.
+    """A function that runs on another thread, starting now. Create it on the event loop that will await it.
 
     Attributes:
         outcome: the function's result or exception, for other threads.
@@ -27,7 +60,7 @@ class BlockingOperation[T]:
         self._finished = asyncio.Event()
         self._scope = CancelScope()
         context = contextvars.copy_context()
-        threading.Thread(target=context.run, args=(self._run, function), name="awaited call", daemon=True).start()
+        _start(partial(context.run, self._run, function))
 
     async def result(self) -> T:
         """Return the function's result. Cancellation interrupts the function, without waiting for it."""
