@@ -35,7 +35,6 @@ from tests.support.servers.redis import RedisServer
 from tests.support.waiting import SOON, until
 
 PROGRAM = Path(__file__).with_name("_burst_costs.py")
-"""The release against which the aims were set."""
 KINDS = ("fixed jobs", "entries")
 JOBS = sized(1000, 3)
 TURNS = sized(3, 1)
@@ -100,9 +99,9 @@ def run_rows(store: str, url: str, kind: str) -> Iterator[Row]:
         return f"{setting}: {what} / {other}", figure, f"{costs['ours'] / costs[other]:.2f}", aim
 
     yield compare("idle memory", megabytes, "MB", PREVIOUS, "<= 1.05")
-    yield compare("CPU for a run", cpu_ms, "ms", PREVIOUS, "<= 1.1")
+    yield compare("CPU for a run", cpu_ms, "ms", PREVIOUS, "<= 0.85")
     if store == "redis":
-        yield compare("CPU for a run", cpu_ms, "ms", "APScheduler", "")
+        yield compare("CPU for a run", cpu_ms, "ms", "APScheduler", "<= 3")
         figure = f"{requests['ours']:.1f}, and {requests[PREVIOUS]:.1f} in {PREVIOUS}"
         yield f"{setting}: requests / runs", figure, f"{requests['ours']:.1f}", "<= 6"
 

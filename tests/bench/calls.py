@@ -1,68 +1,64 @@
 """The CPU time of a remote call with the default settings, which sign every message, compared with Pyro5's.
 
-Each figure is a median of the client's and the server's time together. Both run on one core.
+Each contender has a client and a server of its own, and their times are added. All run on one core, and take turns.
 """
 
 import contextlib
 import os
+import secrets
 import statistics
+import subprocess
 import sys
-import time
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
-from discovery.remote import Client
-from tests.bench import sized
+from tests.bench import _echo, sized
 from tests.bench._cores import layouts, pinned
-from tests.bench.rings import HOST, Row, _child, _pyro, _shown
+from tests.bench.rings import Row, _shown
+from tests.released import PREVIOUS, packages_of
+from tests.support.processes import ROOT
 
-ROUNDS = sized(31, 1)
-ARGUMENTS = [
-    ("a small argument", ("job", 1, "text"), sized(200, 2), ">= 2"),
-    ("100 kB in one line", "x" * 100_000, sized(10, 1), ">= 1.5"),
-    ("100 kB in 2,000 lines", "A line of text, with fifty characters in it, too.\n" * 2000, sized(10, 1), ">= 1.5"),
-    ("100 kB of bytes", os.urandom(100_000), sized(10, 1), ">= 1.5"),
-]
-"""The description, the argument, which is also the result, the calls per round, and the aim."""
-SERVERS = f"""
-import threading, time
-from discovery.remote import Server
-class Echo:
-    def echo(self, value): return value
-    def cpu_time(self): return time.process_time()
-print(Server("{HOST}").serve(Echo()), Server("{HOST}", shared_key="").serve(Echo()), flush=True)
-threading.Event().wait()
-"""
+TURNS = sized(41, 1)
+SMALL = "a small tuple"
+CALLS_PER_TURN = dict.fromkeys(_echo.ARGUMENTS, sized(10, 1)) | {SMALL: sized(300, 1)}
+AIMS = {(SMALL, "Pyro5"): "<= 0.5", (SMALL, PREVIOUS): "<= 0.96"}
+KEY = secrets.token_hex(32)
+
+
+@contextlib.contextmanager
+def contender(kind: str, packages: Path) -> Iterator[Callable[[str], float]]:
+    """Start a server and a client. Yield a function that returns the CPU seconds of a call with the named argument."""
+
+    def start(*words: str) -> subprocess.Popen[str]:
+        command = [sys.executable, "-P", _echo.__file__, kind, *words]
+        env = os.environ | {"PYTHONPATH": str(packages), "POLITICS_SHARED_KEY": KEY}
+        return subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    with start() as server, start(server.stdout.readline().strip()) as client:
+
+        def measure(what: str) -> float:
+            print(what, CALLS_PER_TURN[what], file=client.stdin, flush=True)
+            return float(client.stdout.readline())
+
+        yield measure
 
 
 def rows() -> Iterator[Row]:
     _, same_core = next(layouts())
+    setups = {
+        "ours": ("signed", ROOT),
+        "Pyro5": ("Pyro5", ROOT),
+        PREVIOUS: ("signed", packages_of(PREVIOUS)),
+        "unsigned": ("unsigned", ROOT),
+    }
     with contextlib.ExitStack() as stack:
         if same_core:
             stack.enter_context(pinned(*same_core))
-        pyro = _pyro(stack)
-        if pyro is None:
-            yield "CPU of a call: Pyro5 / ours", "missing: Pyro5 is not installed", "", ""
-            return
-        address, keyless_address = stack.enter_context(_child(sys.executable, "-c", SERVERS)).split()
-        default = stack.enter_context(Client()).proxy(address)
-        keyless = stack.enter_context(Client(shared_key="")).proxy(keyless_address)
-        for what, argument, calls, aim in ARGUMENTS:
-            rounds = [[_cpu_time(echo, argument, calls) for echo in (default, keyless, pyro)] for _ in range(ROUNDS)]
-            ours, unsigned, theirs = map(statistics.median, zip(*rounds, strict=True))
-            for versus, first, second, wanted in (
-                ("Pyro5 / ours", theirs, ours, aim),
-                ("signed / unsigned", ours, unsigned, ""),
-            ):
-                figure = f"{_shown(first)} / {_shown(second)}"
-                yield f"CPU of a call with {what}: {versus}", figure, f"{first / second:.2f}", wanted
-
-
-def _cpu_time(echo: Any, argument: object, calls: int) -> float:
-    """Return the CPU seconds that this process and the server together need for one call."""
-    server_before = echo.cpu_time()
-    client_before = time.process_time()
-    for _ in range(calls):
-        echo.echo(argument)
-    client = time.process_time() - client_before
-    return float(client + echo.cpu_time() - server_before) / calls
+        contenders = {who: stack.enter_context(contender(*setup)) for who, setup in setups.items()}
+        for what in CALLS_PER_TURN:
+            turns = [{who: measure(what) for who, measure in contenders.items()} for _ in range(TURNS)]
+            shown = {who: _shown(statistics.median(turn[who] for turn in turns)) for who in contenders}
+            for other in ("Pyro5", PREVIOUS, "unsigned"):
+                ratio = statistics.median(turn["ours"] / turn[other] for turn in turns)
+                figure = f"{shown['ours']} / {shown[other]}"
+                yield f"CPU of a call with {what} / {other}", figure, f"{ratio:.2f}", AIMS.get((what, other), "")

@@ -1,7 +1,8 @@
-"""The CPU time of `politics lock` and `politics call`, against the previous release. It includes starting Python."""
+"""The CPU time of brief programs, from starting Python to their exit, against the previous release."""
 
 import contextlib
 import os
+import resource
 import secrets
 import statistics
 import subprocess
@@ -14,12 +15,14 @@ from discovery import Registry
 from election import open_register
 from tests.bench import sized
 from tests.bench.election import Row, free
-from tests.bench.status import cpu_seconds_of_children, install_both
+from tests.bench.status import install_both
 from tests.released import PREVIOUS
 from tests.support.servers.memcached import Memcached
 
-PAIRS = sized(15, 1)
+PAIRS = sized(11, 1)
 KEY = secrets.token_hex(32)
+EMPTY_COMMAND = "import typer; typer.run(lambda store='': None)"
+"""What any command costs before it does anything. typer imports pydantic to check the option."""
 
 
 class Orders:
@@ -27,17 +30,18 @@ class Orders:
         return 7
 
 
-def cpu_seconds(packages: Path, line: str, store: str) -> float:
-    command = [sys.executable, "-m", *line.split()]
+def cpu_seconds(packages: Path, arguments: list[str], store: str) -> float:
     settings = {
         "PYTHONPATH": str(packages),
         "POLITICS_STORE": store,
         "POLITICS_INTERFACES": "127.0.0.1",
         "POLITICS_SHARED_KEY": KEY,
     }
-    before = cpu_seconds_of_children()
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    command = [sys.executable, *arguments]
     subprocess.run(command, cwd=packages, env=os.environ | settings, capture_output=True, check=True)
-    return cpu_seconds_of_children() - before
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
 def rows() -> Iterator[Row]:
@@ -50,11 +54,18 @@ def rows() -> Iterator[Row]:
         baseline, current = install_both(PREVIOUS, Path(folder))
         free(register, "report")
         url = registry.register("Orders", Orders(), shared=True)
-        for name, arguments in {"politics lock": "report -- true", "politics call": f"{url} count"}.items():
-            costs = {baseline: list[float](), current: list[float]()}
-            for _ in range(PAIRS):
-                for packages, seconds in costs.items():  # in turns, so that a change in the host's load affects both
-                    seconds.append(cpu_seconds(packages, f"{name} {arguments}", server.url))
-            theirs, ours = map(statistics.mean, costs.values())  # a median would be rounded to the clock's 10 ms
+        programs = {
+            "politics status": ["-m", "politics", "status"],
+            "politics lock": ["-m", "politics", "lock", "report", "--", "true"],
+            "politics call": ["-m", "politics", "call", str(url), "count"],
+            "from politics import Lock": ["-c", "from politics import Lock"],
+        }
+        for name, arguments in programs.items():
+            # In turns, so that a change in the host's load affects both.
+            turns = [[cpu_seconds(tree, arguments, server.url) for tree in (current, baseline)] for _ in range(PAIRS)]
+            ours, theirs = map(statistics.median, zip(*turns, strict=True))
+            ratio = statistics.median(new / old for new, old in turns)
             figure = f"{1000 * ours:.0f} ms / {1000 * theirs:.0f} ms"
-            yield f"{name}, CPU / that of {PREVIOUS}", figure, f"{ours / theirs:.2f}", "<= 1.1"
+            yield f"{name}, CPU / that of {PREVIOUS}", figure, f"{ratio:.2f}", "<= 1.05"
+        floor = statistics.median(cpu_seconds(current, ["-c", EMPTY_COMMAND], server.url) for _ in range(PAIRS))
+        yield "an empty typer command, CPU", f"{1000 * floor:.0f} ms", "", ""

@@ -46,12 +46,10 @@ print(Server("{HOST}").serve(Echo()), flush=True)
 threading.Event().wait()
 """
 PYRO = f"""
-import time
 from Pyro5.api import Daemon, expose
 @expose
 class Echo:
     def echo(self, value): return value
-    def cpu_time(self): return time.process_time()
 daemon = Daemon(host="{HOST}")
 print(daemon.register(Echo()), flush=True)
 daemon.requestLoop()
