@@ -76,3 +76,18 @@ def test_concurrent_calls_for_one_tick_are_enqueued_once(jobs: Jobs) -> None:
         with pytest.raises(StaleFence):
             bill.later(1, once=term(1000))
         assert sorted(job.data["args"][0] for job in jobs.queue("default").flush()) == [0, 0, 1, 1, 2, 2, 3, 3, 4, 4]
+
+
+def test_failures_are_the_dead_letters_that_were_not_canceled(jobs):
+    queue = jobs.queue("default")
+    queue.retries = 0
+    admin = JobAdmin(jobs.database)
+    _older, newer, canceled = (queue.put(name) for name in ("Ann", "Bob", "Cy"))
+    assert admin.cancel(canceled)
+    for _ in range(2):
+        with taken(queue):
+            raise ValueError("no stamps")
+    count, latest = admin.failures("default", 1)
+    assert (count, [job.id for job in latest]) == (2, [newer])
+    assert sum(admin.retry_dead("default")) == 2
+    assert admin.failures("default", 1) == (0, [])
