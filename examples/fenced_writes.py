@@ -6,6 +6,7 @@ Two candidates compete for one lease. The first stops renewing, which simulates 
 first then resumes, still believing that it is the leader, and tries to write.
 """
 
+import contextlib
 import sqlite3
 import tempfile
 from pathlib import Path
@@ -32,7 +33,7 @@ def book_in_file(directory: Path, fence: int, text: str) -> None:
 def main() -> None:
     """Write as the first leader, then as the second, then as the first again."""
     store, policy = open_register("memory://"), LeasePolicy(ttl=0.2)
-    with tempfile.TemporaryDirectory() as name, sqlite3.connect(":memory:") as db:
+    with tempfile.TemporaryDirectory() as name, contextlib.closing(sqlite3.connect(":memory:")) as db:
         directory = Path(name)
         db.execute("CREATE TABLE bookings (fence INTEGER, text TEXT)")
         guard.prepare(db)

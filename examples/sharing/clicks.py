@@ -4,6 +4,7 @@ python clicks.py access.log          in several terminals; or pass clicks.db to 
 python clicks.py                     creates both inputs, and counts each with three processes
 """
 
+import contextlib
 import random
 import sqlite3
 import subprocess
@@ -44,7 +45,7 @@ def create_inputs(directory: Path) -> list[Path]:
     clicks = [(number, random.choice(PAGES)) for number in range(1, 3001)]
     log, table = directory / "access.log", directory / "clicks.db"
     log.write_text("".join(f"{number} {page}\n" for number, page in clicks))
-    with sqlite3.connect(table) as db:
+    with contextlib.closing(sqlite3.connect(table)) as db, db:
         db.execute("CREATE TABLE clicks (id INTEGER PRIMARY KEY, page TEXT)")
         db.executemany("INSERT INTO clicks VALUES (?, ?)", clicks)
     return [log, table]

@@ -1,5 +1,6 @@
 """A new SQLite file elects a leader without waiting, unless a writer of an earlier file is alive."""
 
+import contextlib
 import logging
 import shutil
 import subprocess
@@ -28,8 +29,16 @@ def url(tmp_path):
     return f"sqlite:///{tmp_path}/state/politics/leases.db"
 
 
-def attempt(url):
-    return Candidate(open_register(url), "billing", HOUR, renew_with=lambda *_: None).attempt()
+@pytest.fixture
+def attempt():
+    """Return a function that makes one attempt, through a register that stays open until the test ends."""
+    with contextlib.ExitStack() as stack:
+
+        def attempt(url):
+            register = stack.enter_context(contextlib.closing(open_register(url)))
+            return Candidate(register, "billing", HOUR, renew_with=lambda *_: None).attempt()
+
+        yield attempt
 
 
 def start_leader(url, directory, within=()):
@@ -39,15 +48,15 @@ def start_leader(url, directory, within=()):
     return leader
 
 
-def test_first_attempt_wins_although_others_have_opened_the_file(url):
-    reader = open_register(url)
-    reader.read("billing")
-    assert attempt(url).valid
-    assert not reader.remembers(60)
+def test_first_attempt_wins_although_others_have_opened_the_file(attempt, url):
+    with contextlib.closing(open_register(url)) as reader:
+        reader.read("billing")
+        assert attempt(url).valid
+        assert not reader.remembers(60)
 
 
 @pytest.mark.parametrize("release", [None, PREVIOUS])
-def test_file_deleted_under_a_live_leader_is_waited_out(url, tmp_path, release, caplog):
+def test_file_deleted_under_a_live_leader_is_waited_out(attempt, url, tmp_path, release, caplog):
     with start_leader(url, unpack(release, tmp_path / release) if release else tmp_path):
         shutil.rmtree(tmp_path / "state")
         with caplog.at_level(logging.INFO, "election"):
@@ -57,14 +66,14 @@ def test_file_deleted_under_a_live_leader_is_waited_out(url, tmp_path, release, 
     assert "leases.db is new" in line
 
 
-def test_file_deleted_after_its_leader_exited_is_not_waited_out(url, tmp_path):
+def test_file_deleted_after_its_leader_exited_is_not_waited_out(attempt, url, tmp_path):
     with start_leader(url, tmp_path):
         pass
     shutil.rmtree(tmp_path / "state")
     assert attempt(url).valid
 
 
-def test_valid_term_counts_even_if_its_register_has_closed_the_file(url, tmp_path, monkeypatch):
+def test_valid_term_counts_even_if_its_register_has_closed_the_file(attempt, url, tmp_path, monkeypatch):
     register = open_register(url)
     term = Candidate(register, "billing", HOUR, renew_with=lambda *_: None).attempt()
     register.close()
@@ -85,7 +94,7 @@ def in_container(volume, mount_point):
 
 
 @pytest.mark.parametrize("release", [None, PREVIOUS])
-def test_volume_recreated_under_a_leader_in_a_container_is_waited_out(tmp_path, release):
+def test_volume_recreated_under_a_leader_in_a_container_is_waited_out(attempt, tmp_path, release):
     volume, mounted = tmp_path / "the volume", tmp_path / "in container"
     volume.mkdir()
     code = unpack(release, tmp_path / release) if release else tmp_path
