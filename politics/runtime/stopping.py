@@ -44,7 +44,7 @@ class StopReason(enum.Enum):
     """Another worker has claimed the task. An overdue renewal is not enough, because this may be the only attempt."""
 
 
-class Stop(NamedTuple):
+class JobStop(NamedTuple):
     """A request that a job stop. A job may get several, and each runs its course."""
 
     reason: StopReason
@@ -101,7 +101,7 @@ class Step(NamedTuple):
     """When to decide again."""
 
 
-def next_step(stop: Stop, seen: Seen, now: float) -> Step:
+def next_step(stop: JobStop, seen: Seen, now: float) -> Step:
     """Return what is due for a job that has been asked to stop."""
     # 1. Leave the job alone during its grace period.
     if now < stop.loops_at:
@@ -126,7 +126,7 @@ def next_step(stop: Stop, seen: Seen, now: float) -> Step:
     return Step(loops, is_over=True, next_at=now + CHECK_SECONDS)
 
 
-def _timing(stop: Stop, seen: Seen) -> tuple[float, float, float]:
+def _timing(stop: JobStop, seen: Seen) -> tuple[float, float, float]:
     """Return when inner loops are stopped, when the wait is over, and how often to look for loops meanwhile."""
     match stop.reason:
         case StopReason.HANDOVER if seen.has_lease:  # abandoning the job would end its process, and all its shards

@@ -12,7 +12,7 @@ from politics.runtime.loggers import guarded_logger
 from politics.runtime.loop_checks import Interrupter
 from politics.runtime.overseer import TimedCall
 from politics.runtime.processes.child_processes import JobChildren
-from politics.runtime.stopping import CHECK_SECONDS, Loops, Seen, Step, Stop, StopReason, next_step
+from politics.runtime.stopping import CHECK_SECONDS, JobStop, Loops, Seen, Step, StopReason, next_step
 from politics.runtime.time_limits import Limits, Stoppable
 
 log = guarded_logger("politics")
@@ -54,7 +54,7 @@ class WatchedCall(TimedCall):
         """Stops the job's loops. The supervisor sets it, unless the job is isolated or has none that we may stop."""
         self.stopped_by: StopReason | None = None
         """Why the overseer has set `term.lost`, or None if it has not. It affects the outcome if the job ends."""
-        self.shutdown: Stop | None = None
+        self.shutdown: JobStop | None = None
         self.is_late = False
         """Whether it runs in this process, and has outlasted the grace period of a shutdown."""
         self.is_abandoned = False
@@ -70,7 +70,7 @@ class WatchedCall(TimedCall):
         self._owns_process = owns_process
         self._was_in_loop = False
         # When each step of `attend` is due. A step at `math.inf` is not scheduled.
-        self._stops = dict[Stop, float]()
+        self._stops = dict[JobStop, float]()
         self._limit_at = math.inf if limits.time_limit is None else now + limits.time_limit
         self._check_at = math.inf
         if limits.is_canceled or limits.must_yield or limits.is_superseded:
@@ -150,21 +150,21 @@ class WatchedCall(TimedCall):
         grace = self._grace
         if self.limits.grace is not None and reason is not StopReason.SUPERSEDED:
             grace = self.limits.grace
-        stop = Stop(reason, now, grace, min(self._grace, self.limits.item_seconds))
+        stop = JobStop(reason, now, grace, min(self._grace, self.limits.item_seconds))
         self._stops[stop] = stop.loops_at
         with self._lock:  # once the job has returned, its lease may serve the next run
             if not (self.has_returned or self.lease.lost.is_set()):
                 self.stopped_by = reason
                 self.lease.ask_to_stop(reason.value)
 
-    def shut_down(self, stop: Stop) -> None:
+    def shut_down(self, stop: JobStop) -> None:
         """Add the worker's shutdown to the job's stops. Thread-safe."""
         self.shutdown = stop._replace(item_seconds=min(stop.item_seconds, self.limits.item_seconds))
         self._stops[self.shutdown] = stop.loops_at
 
     # The steps of a stop.
 
-    def follow(self, stop: Stop, now: float) -> Step:
+    def follow(self, stop: JobStop, now: float) -> Step:
         """Stop the loops that are due, and return the step in view of what that has shown. Thread-safe."""
         loops = self.step_due(stop, now).loops
         if loops and not self.has_returned:
@@ -176,7 +176,7 @@ class WatchedCall(TimedCall):
                 log.warning(message, self.lease.name)
         return self.step_due(stop, now)
 
-    def step_due(self, stop: Stop, now: float) -> Step:
+    def step_due(self, stop: JobStop, now: float) -> Step:
         """Return what `stop` asks for now. This reads no file, and does nothing."""
         has_lease = self.lease.remaining() > 0
         return next_step(stop, Seen(self.is_run, self._was_in_loop, has_lease, self._may_finish(now)), now)

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from politics.runtime.stopping import Loops, Seen, Stop, StopReason, next_step
+from politics.runtime.stopping import JobStop, Loops, Seen, StopReason, next_step
 
 SHUTDOWN, TIME_LIMIT, CANCEL = StopReason.SHUTDOWN, StopReason.TIME_LIMIT, StopReason.CANCEL
 HANDOVER, EXPIRY, SUPERSEDED = StopReason.HANDOVER, StopReason.EXPIRY, StopReason.SUPERSEDED
@@ -47,7 +47,7 @@ TABLE = [
 
 
 def stop_for(reason):
-    return Stop(reason, asked_at=100, grace=10, item_seconds=4)
+    return JobStop(reason, asked_at=100, grace=10, item_seconds=4)
 
 
 def steps(reason, job):
