@@ -37,7 +37,7 @@ from tests.support.waiting import SOON, until
 PROGRAM = Path(__file__).with_name("_burst_costs.py")
 KINDS = ("fixed jobs", "entries")
 JOBS = sized(1000, 3)
-TURNS = sized(3, 1)
+TURNS = sized(5, 1)
 FEW_WAITING = sized(200, 15)
 MANY_WAITING = sized(2000, 16)
 HOUR_MS = 3_600_000
@@ -144,14 +144,20 @@ def read_rows() -> Iterator[Row]:
     yield what, figure, f"{reads / SLOW_JOBS:.1f}", "<= 3"
 
 
-def rows() -> Iterator[Row]:
-    for packages in (ROOT, packages_of(PREVIOUS)):  # a process that has to compile its imports keeps more memory
+def compile_packages() -> None:
+    """Compile both releases, because a process that has to compile its imports keeps more memory."""
+    for packages in (ROOT, packages_of(PREVIOUS)):
         for package in ("politics", "election", "discovery"):
             compileall.compile_dir(packages / package, quiet=1)
+
+
+def rows() -> Iterator[Row]:
+    compile_packages()
+    with RedisServer() as server:  # `runs` measures fixed jobs on Redis
+        yield from run_rows("redis", server.url, "entries")
     for kind in KINDS:
-        for store, new_server in {"memcached": Memcached, "redis": RedisServer}.items():
-            with new_server() as server:
-                yield from run_rows(store, server.url, kind)
+        with Memcached() as server:
+            yield from run_rows("memcached", server.url, kind)
         yield ending_row("this checkout", ROOT, kind, "<= 1.2")
     yield ending_row(PREVIOUS, packages_of(PREVIOUS), KINDS[0], "")
     yield from read_rows()

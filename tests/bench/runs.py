@@ -1,0 +1,16 @@
+"""The CPU time of an empty `Scheduler` run on Redis, beside the previous release's and APScheduler's.
+
+`bursts` has the method, and measures other stores and kinds of job.
+"""
+
+from collections.abc import Iterator
+
+from tests.bench.bursts import KINDS, compile_packages, run_rows
+from tests.bench.election import Row
+from tests.support.servers.redis import RedisServer
+
+
+def rows() -> Iterator[Row]:
+    compile_packages()
+    with RedisServer() as server:
+        yield from run_rows("redis", server.url, KINDS[0])
