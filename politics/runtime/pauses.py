@@ -2,7 +2,7 @@
 
 A renewal needs the GIL again after each of its seven system calls, and can wait for a whole C call of a job each time.
 So after a stall, a job pauses between two lines while a renewal is due. That moves no deadline. It is the only reason
-to trace a healthy job, and the tracing ends by itself.
+to trace a healthy job, and it lasts only `TRACED_LINES`.
 """
 
 import math
@@ -21,7 +21,7 @@ from politics.runtime.stopping import SAMPLE_SECONDS
 TRACED_LINES = 1000
 """How many lines are traced after a stall. Tracing makes a Python loop 25 times slower."""
 POLL_SECONDS = 0.005
-"""How often a paused job looks whether it may go on."""
+"""How often a paused job looks whether it may continue."""
 
 
 def is_renewal_due() -> bool:
@@ -57,7 +57,7 @@ class Pauses:
             self._tracer.watch(frame.f_code)
 
     def close(self) -> None:
-        """End the pauses for good."""
+        """End the pauses permanently."""
         self._tracer.close()
         self._is_gil_wanted = lambda: False  # it refers to our owner, and a cycle would keep the job's term alive
 

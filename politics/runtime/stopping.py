@@ -6,7 +6,7 @@ for the job has an end. What happens then is the only thing that depends on who 
 
 | Reason             | Followed by             | When the wait is over                                      |
 |--------------------|-------------------------|------------------------------------------------------------|
-| SHUTDOWN           | the caller and overseer | the caller goes on; the job keeps its lease until it ends  |
+| SHUTDOWN           | the caller and overseer | the caller returns; the job keeps its lease until it ends  |
 | TIME_LIMIT, CANCEL | the overseer            | the job is abandoned: its lease is released                |
 | HANDOVER           | the overseer            | the job is abandoned: its lease is left to expire          |
 | EXPIRY             | `ExpiryGuard`           | the process ends, if it is ours                            |
