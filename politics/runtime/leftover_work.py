@@ -4,6 +4,8 @@ A pool does not know who has submitted a call. So we wait for all the calls that
 no later one: the application's requests can keep a pool busy forever.
 """
 
+from __future__ import annotations
+
 import contextlib
 import gc
 import sys
