@@ -1,6 +1,9 @@
 """The CPU time of a remote call with the default settings, which sign every message, compared with Pyro5's.
 
 Each contender has a client and a server of its own, and their times are added. All run on one core, and take turns.
+
+The aim of half of Pyro5's time is missed even without a signature. In a profile by `perf`, a small call spends two
+thirds of its time in the interpreter, spread over about 80 function calls, a fifth in the kernel, and 5% in OpenSSL.
 """
 
 import contextlib
