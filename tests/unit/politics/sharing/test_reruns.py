@@ -119,6 +119,21 @@ def test_only_a_new_batch_is_refused_an_hour_later(store, source_of):
             finish(store, source_of(new))
 
 
+@pytest.mark.parametrize("kept", ["", "_"], ids=["empty", "one file stays"])
+def test_files_with_yesterdays_names_are_a_new_batch_in_a_drained_directory(store, kept):
+    with feed("orders", as_directory(kept + "ac", None), store=store) as batch:
+        work = items(batch)
+        for path in work:
+            with work:
+                if path.name != kept:
+                    path.unlink()
+    age(store, minutes=61)
+    assert finish(store, directory) == []
+    for names in ("ac", "abc"):
+        with pytest.raises(BadPolicy, match="own name"):
+            finish(store, as_directory(kept + names, None))
+
+
 def test_file_whose_last_line_has_grown_is_no_new_batch(store):
     Path("orders.gz").write_bytes(gzip.compress(b"a\nb"))
     finish(store, lines("orders.gz"))
