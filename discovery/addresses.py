@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from discovery import interfaces as system
 from election.clock import uptime
-from election.environment import read_variable
+from election.values.environment import read_variable
 
 Interface = IPv4Interface | IPv6Interface
 """A local address with its network."""

@@ -5,7 +5,7 @@ from typing import Any, Literal, NamedTuple
 
 from discovery.loggers import guarded_logger
 from discovery.registry.offer import Offer, Provider, Service
-from discovery.remote.auth import KEY_REMEDY
+from discovery.remote.access.shared_key import KEY_REMEDY
 from discovery.tuples.stream import BoundedStream, StreamItem
 from discovery.tuples.template import Fields, Template
 

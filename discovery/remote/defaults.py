@@ -6,7 +6,7 @@ from discovery.remote.address import Address
 from discovery.remote.client import Client
 from discovery.remote.per_process import once_per_process
 from discovery.remote.proxy import Proxy
-from discovery.remote.server import Server
+from discovery.remote.serving.server import Server
 
 __all__ = ["connect", "default_client", "default_server", "serve"]
 

@@ -5,8 +5,8 @@ import threading
 from typing import Any
 
 from discovery.errors import RequestCanceled, RequestExpired
-from discovery.remote.deferred import Pending, Stream
 from discovery.remote.proxy import Proxy
+from discovery.remote.serving.deferred import Pending, Stream
 from discovery.tuples.entry import Entry, RemoteRenewer
 from discovery.tuples.requests import BatchRequest, EventStream, Holding, Request, TupleEventKind
 from discovery.tuples.space import TupleSpace

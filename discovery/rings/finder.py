@@ -16,7 +16,7 @@ from discovery.remote.defaults import default_client
 from discovery.rings.server import OBJECT_ID, PORT
 from discovery.rings.space import RemoteSpace
 from election.clock import uptime
-from election.durations import Duration, total_seconds
+from election.values.durations import Duration, total_seconds
 
 __all__ = ["BROADCAST", "RingFinger", "Stop"]
 

@@ -6,11 +6,11 @@ from discovery.addresses import WILDCARD_HOSTS, configured_interfaces
 from discovery.beacon import Beacon
 from discovery.errors import MulticastUnavailable
 from discovery.loggers import guarded_logger
-from discovery.remote.auth import KeySetting
+from discovery.remote.access.security import TLS, Access, client_tls
+from discovery.remote.access.shared_key import KeySetting
 from discovery.remote.client import Client
 from discovery.remote.protocol import MAX_MESSAGE
-from discovery.remote.security import TLS, Access, client_tls
-from discovery.remote.server import Server
+from discovery.remote.serving.server import Server
 from discovery.rings.endpoint import RingEndpoint
 from discovery.tuples.space import TupleSpace
 

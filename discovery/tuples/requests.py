@@ -14,8 +14,8 @@ from discovery.loggers import guarded_logger
 from discovery.tuples.state import Batch, EventListener, RequestState, TupleEvent, TupleEventKind, Waiter
 from discovery.tuples.stream import BoundedStream
 from discovery.tuples.template import Template, thaw
-from election.durations import Duration, total_seconds
 from election.runtime.sizes import short_repr
+from election.values.durations import Duration, total_seconds
 
 __all__ = ["BatchRequest", "EventStream", "Holding", "Request", "RequestState", "TupleEvent", "TupleEventKind"]
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Protocol, Self
 
 from discovery.errors import BadTime, RequestCanceled, RequestExpired
-from election.durations import Duration, total_seconds
+from election.values.durations import Duration, total_seconds
 
 
 class StreamItem(Protocol):

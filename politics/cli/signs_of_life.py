@@ -10,16 +10,16 @@ from collections.abc import Sequence
 from rich.text import Text
 
 from election import Register
+from election.admin.many_leases import read_cells
 from election.clock import uptime, wall_ms
-from election.durations import format_duration
-from election.many_leases import read_cells
 from election.record import Record, decode
+from election.values.durations import format_duration
 from politics.cli.check import POLL_SECONDS
 from politics.cli.output.progress import progress_display
 from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import FIRST_ELECTION_SECONDS
-from politics.ops.overview.polling.groups import GroupPoller
-from politics.ops.overview.row import DAY, Row
+from politics.ops.status.polling.groups import GroupPoller
+from politics.ops.status.row import DAY, Row
 
 OLD_LEASE_WATCH_SECONDS = 10.0
 """The longest wait for a lease that looks over a day old. Its TTL may be hours, and few clocks are that far behind.

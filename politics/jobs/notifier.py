@@ -6,7 +6,7 @@ import threading
 from election.clock import SystemClock
 from election.errors import StoreUnavailable, StoreUnusable
 from election.retries import backoff
-from politics.jobs.database import Database
+from politics.jobs.databases.database import Database
 from politics.runtime.loggers import guarded_logger
 
 log = guarded_logger("politics")

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 
 from sqlalchemy import Connection, select, update
 
-from politics.jobs.database import Database
+from politics.jobs.databases.database import Database
 from politics.jobs.tables import AttemptId, JobState, jobs
 
 c = jobs.c

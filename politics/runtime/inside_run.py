@@ -3,7 +3,7 @@
 from typing import Protocol
 
 from politics.runtime.loggers import guarded_logger
-from politics.runtime.stack import is_called_by_script
+from politics.runtime.run.stack import is_called_by_script
 
 log = guarded_logger("politics")
 

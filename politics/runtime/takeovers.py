@@ -2,10 +2,10 @@
 
 from election.candidate import Plan
 from election.clock import Clock, wall_ms
-from election.durations import format_duration
 from election.record import Record, State
 from election.rules import View, is_own_takeover
 from election.term import Note
+from election.values.durations import format_duration
 from politics.runtime.loggers import guarded_logger
 
 log = guarded_logger("politics")

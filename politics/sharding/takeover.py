@@ -7,7 +7,7 @@ Its record then passes the flag on. See "A shard's job learns of a dead owner" i
 from election.lease import LeasePolicy
 from election.record import State
 from election.rules import View
-from politics.worker.slots import may_be_lost
+from politics.worker.record.slots import may_be_lost
 
 TAKEOVER = "takeover"
 """The key in a shard's metadata. It is true or absent."""

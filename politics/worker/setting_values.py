@@ -6,10 +6,10 @@ from datetime import timedelta, tzinfo
 from typing import Any
 
 from election import BadPolicy, Register
-from election.durations import to_seconds
 from election.stores.adapters import ADAPTERS
-from politics.worker.attempts import Retry
+from election.values.durations import to_seconds
 from politics.worker.cron.schedule import cron_schedule
+from politics.worker.record.attempts import Retry
 
 
 def suits(setting: str, value: Any) -> bool:

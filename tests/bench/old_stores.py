@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from election import look, open_register
 from election.record import State
-from politics.ops.overview.health_check import Status
+from politics.ops.status.health_check import Status
 from tests.bench import sized
 from tests.bench.election import Row
 from tests.support.old_stores import age_store

@@ -2,7 +2,7 @@
 
 import json
 
-from discovery.board.cells import ROSTER, read_roster, read_sheet, sheet_key
+from discovery.store_announcements.cells import ROSTER, read_roster, read_sheet, sheet_key
 from politics.peers import peer
 from politics.peers.rivals import rivals_among
 from tests.released import written_since

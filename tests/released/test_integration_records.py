@@ -18,8 +18,8 @@ from politics import (
     Group,
 )
 from politics.integrations.apscheduler import run_on_leader
-from politics.integrations.beat_record import Position
 from politics.integrations.celery import LeaderScheduler
+from politics.integrations.celery_beat.record import Position
 from tests.released import written_since
 from tests.support.samples import TTL, load_sample, record_of
 from tests.support.waiting import DEADLINE, until

@@ -18,7 +18,7 @@ from politics import (
     Retry,
     TokenWorker,
 )
-from politics.worker.failures import Cause, Failures, read_failures
+from politics.worker.record.failures import Cause, Failures, read_failures
 from tests.released import written_since
 from tests.support.commands import politics
 from tests.support.samples import TTL, load_sample, record_of

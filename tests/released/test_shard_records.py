@@ -4,7 +4,7 @@ import queue
 
 from election import look
 from politics import Group, ShardWorker, StaticQueueWorker, Term
-from politics.worker.failures import read_failures
+from politics.worker.record.failures import read_failures
 from tests.released import written_since
 from tests.support.samples import TTL, load_sample
 from tests.support.waiting import DEADLINE, until

@@ -8,8 +8,8 @@ import json
 
 import pytest
 
-from discovery.board.cells import ROSTER, is_recent, pulse_key, read_roster, read_sheet, sheet_key
 from discovery.registry import offer
+from discovery.store_announcements.cells import ROSTER, is_recent, pulse_key, read_roster, read_sheet, sheet_key
 from election import (
     Register,
     look,

@@ -15,7 +15,7 @@ from politics.worker.cron.each import is_source_record, removal_ms
 from politics.worker.cron.job_list import read_job_list
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
 from politics.worker.cron.state import read_note
-from politics.worker.instants import NEVER_MS
+from politics.worker.record.instants import NEVER_MS
 from tests.released import written_since
 from tests.support.samples import DATA, TTL, load_sample, record_of
 from tests.support.waiting import DEADLINE, until

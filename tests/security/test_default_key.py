@@ -11,7 +11,8 @@ import pytest
 
 from discovery import Registry, RingServer
 from discovery.errors import BadSharedKey, ConnectionLost, NoSuchObject, ServiceNotFound, ServiceTaken
-from discovery.remote import TLS, Address, Client, Server, by_value, key_file
+from discovery.remote import TLS, Address, Client, Server, by_value
+from discovery.remote.access import key_file
 from politics import Shared
 from tests.support.certificates import make_certificates
 from tests.support.commands import politics

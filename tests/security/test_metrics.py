@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from politics.metrics import Metrics, serve
-from politics.metrics.server import MAX_CONNECTIONS
+from politics.monitoring.metrics import Metrics, serve
+from politics.monitoring.metrics.server import MAX_CONNECTIONS
 from tests.support.processes import running
 from tests.support.waiting import SOON, until
 
@@ -83,7 +83,7 @@ def test_metrics_flood_does_not_starve_the_worker_of_descriptors(tmp_path: Path)
 
 
 def test_idle_metrics_client_is_disconnected(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("politics.metrics.server.IDLE_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr("politics.monitoring.metrics.server.IDLE_TIMEOUT_SECONDS", 0.1)
     with (
         serve([Metrics("mailer")], "127.0.0.1", 0, lambda: True) as port,
         socket.create_connection(("127.0.0.1", port)) as client,

@@ -220,7 +220,7 @@ def is_closed(sock: socket.socket) -> bool:
 @pytest.fixture
 def long_warning_interval(monkeypatch):
     """Under load, a test can outlast the default interval."""
-    monkeypatch.setattr("discovery.remote.server.WARNING_INTERVAL_SECONDS", DEADLINE)
+    monkeypatch.setattr("discovery.remote.serving.server.WARNING_INTERVAL_SECONDS", DEADLINE)
 
 
 @pytest.mark.usefixtures("long_warning_interval")

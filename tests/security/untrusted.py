@@ -3,7 +3,7 @@
 import socket
 
 from discovery.remote import Server
-from discovery.remote.auth import DefaultKey
+from discovery.remote.access.shared_key import DefaultKey
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Role
 from tests.support.waiting import DEADLINE

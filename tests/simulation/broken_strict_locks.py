@@ -10,8 +10,8 @@ import election.locks.recovery
 from election.cell import LeaseCell
 from election.lease import LeasePolicy
 from election.locks.memory import ViewMemory
+from election.locks.read_lease import LockCandidate
 from election.locks.rules import sharers
-from election.locks.shared_lease import LockCandidate
 from election.record import Record, State
 from election.rules import View, may_open
 from tests.simulation.breakages import SHORT_SECONDS, Breakage

@@ -23,7 +23,7 @@ from politics.scheduling.dispatcher import Dispatcher
 from politics.worker.agenda import Assignment, tick_ms
 from politics.worker.cron import forecast, ticks
 from politics.worker.cron.agenda import TickAgenda
-from politics.worker.instants import NEVER_MS
+from politics.worker.record.instants import NEVER_MS
 from tests.simulation.breakages import Breakage
 from tests.simulation.schedulers import DOUBT_SECONDS, SchedulerWorld
 from tests.simulation.store import DRIFT, TTL

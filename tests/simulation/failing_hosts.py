@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 import politics
-import politics.worker.yielding
+import politics.worker.turn_taking.yielding
 from tests.simulation.breakages import Breakage
 from tests.simulation.threads import Process
 from tests.simulation.world import InvariantViolation, World
@@ -41,7 +41,7 @@ CAUGHT = (
         "failures",
         "a leader that keeps failing does not yield",
         50_000,
-        ((politics.worker.yielding, "should_yield", lambda _failures, rivals: False),),
+        ((politics.worker.turn_taking.yielding, "should_yield", lambda _failures, rivals: False),),
         HARMLESS_FAULTS,
         world=FailingHostWorld,
     ),
@@ -49,7 +49,7 @@ CAUGHT = (
         "failures",
         "a process that keeps failing campaigns without backoff",
         50_000,
-        ((politics.worker.yielding, "failure_backoff", lambda _failures, poll, longest: 0.0),),
+        ((politics.worker.turn_taking.yielding, "failure_backoff", lambda _failures, poll, longest: 0.0),),
         HARMLESS_FAULTS,
         world=FailingHostWorld,
     ),

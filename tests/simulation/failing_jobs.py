@@ -9,8 +9,8 @@ from election import LeaseTerm
 from election.record import Record
 from politics.worker.agenda import Assignment
 from politics.worker.campaign import TokenLifeCycle
-from politics.worker.priority import Standing
-from politics.worker.yielding import FAILURES_BEFORE_YIELDING, Yielding
+from politics.worker.turn_taking.priority import Standing
+from politics.worker.turn_taking.yielding import FAILURES_BEFORE_YIELDING, Yielding
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import TTL
 from tests.simulation.world import ITERATION, STANDARD_FAULTS, Fault, InvariantViolation, World

@@ -11,7 +11,7 @@ from election.record import PAUSED, State
 from election.rules import View
 from politics.sharing.agenda import ItemAgenda
 from politics.worker.agenda import Assignment
-from politics.worker.orders import TRIGGER
+from politics.worker.record.orders import TRIGGER
 from tests.simulation.broken_sharing import sharing_breakage
 from tests.simulation.sharing import SharingWorld
 from tests.simulation.store import TTL

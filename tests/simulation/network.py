@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import politics.sharing.connections
 from discovery.remote.address import Address
-from discovery.remote.deferred import Stream
+from discovery.remote.serving.deferred import Stream
 from politics.leading import lease_server
 from tests.simulation import threads
 from tests.simulation.store import TTL

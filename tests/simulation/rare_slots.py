@@ -21,9 +21,10 @@ import politics
 from election.record import Record, State
 from election.rules import View
 from politics.ops import control
-from politics.worker import agenda, slots
+from politics.worker import agenda
 from politics.worker.agenda import SlotAgenda
-from politics.worker.orders import TRIGGER
+from politics.worker.record import slots
+from politics.worker.record.orders import TRIGGER
 from tests.simulation import threads
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import TTL, DirectRegister

@@ -19,9 +19,9 @@ from unittest.mock import patch
 import election.locks.recovery
 from election import Candidate, LeaseTerm, StoreUnavailable
 from election.locks.memory import ViewMemory
+from election.locks.read_lease import LockCandidate, SharedCandidate
 from election.locks.recovery import Recovery
 from election.locks.rules import sharers
-from election.locks.shared_lease import LockCandidate, SharedCandidate
 from election.record import Record, State, decode
 from tests.simulation.shared import SharedWorld
 from tests.simulation.store import TTL

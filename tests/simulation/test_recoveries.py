@@ -1,6 +1,6 @@
 """The time after an outage, in the simulation. `test_simulation.py` checks that its broken rules are caught."""
 
-from politics.worker.yielding import FAILURES_BEFORE_YIELDING
+from politics.worker.turn_taking.yielding import FAILURES_BEFORE_YIELDING
 from tests.simulation.recoveries import HARMLESS_FAULTS, FullDiskWorld, IneligibleLeaderWorld, SlowHookWorld
 from tests.simulation.runner import worlds
 

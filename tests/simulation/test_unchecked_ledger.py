@@ -3,7 +3,7 @@
 import pytest
 
 from election.cell import LeaseCell
-from politics.runtime.loop_checks import Interrupter
+from politics.runtime.stopping.loop_checks import Interrupter
 from tests.simulation.unchecked_ledger import KINDS, play
 from tests.support.interleaving import overlaps
 

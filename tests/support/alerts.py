@@ -5,7 +5,7 @@ import json
 import subprocess
 
 from politics.health.local import local_report
-from politics.metrics import Metrics
+from politics.monitoring.metrics import Metrics
 from tests.support.processes import ROOT
 
 SCRAPE_SECONDS = 30

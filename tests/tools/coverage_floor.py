@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.support.pure_modules import PURE
 
 FLOOR_PERCENT = 90
-SAFETY_MODULES = {Path("discovery/remote/handshake.py"), Path("election/crash_marks.py")}
+SAFETY_MODULES = {Path("discovery/remote/access/handshake.py"), Path("election/crash_marks.py")}
 """These do I/O, so they are not in `PURE`, but a socket pair or a temporary directory is enough to test them."""
 
 

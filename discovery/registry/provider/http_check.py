@@ -14,7 +14,7 @@ from urllib.parse import SplitResult, quote, unquote_to_bytes, urlsplit
 from discovery.errors import BadURL
 from discovery.registry.local_urls import local_url
 from discovery.registry.provider.check_results import Failure, failure_of_error
-from discovery.remote.tls_files import ReloadedFiles
+from discovery.remote.access.tls_files import ReloadedFiles
 
 MAX_BODY_BYTES = 1 << 20
 """How much of a response is read. Servers log an error if the client hangs up earlier."""

@@ -11,11 +11,11 @@ import typer
 from discovery.signals import SignalQueue
 from election import LeaseTerm, Lock, NotElected, ReadWriteLock, Semaphore, StoreUnavailable
 from election.clock import SystemClock
-from election.durations import format_duration
 from election.locks.lock import MAX_PERMITS
 from election.locks.parent_lock import ParentLockDeadlock, held_locks_variable
 from election.record import shorten_name
 from election.register import Register
+from election.values.durations import format_duration
 from politics.cli.child.leased_command import notifying_systemd, require_watchdog, run_while, signals_to_handle
 from politics.cli.common import (
     ServersOption,

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import typer
 
-from election.durations import parse_duration, to_seconds
+from election.values.durations import parse_duration, to_seconds
 
 DURATION = "DURATION"
 """The metavar of a duration option."""

@@ -11,7 +11,7 @@ from politics.runtime.loggers import guarded_logger
 
 if TYPE_CHECKING:
     from election import Register
-    from politics.metrics import JobMetrics, Metrics
+    from politics.monitoring.metrics import JobMetrics, Metrics
 
 log = guarded_logger("politics")
 
@@ -36,9 +36,9 @@ MetricsHostOption = Annotated[
 
 
 def require_metrics_extra() -> None:
-    """Raise `typer.BadParameter` if `politics.metrics` lacks its optional dependency."""
+    """Raise `typer.BadParameter` if `politics.monitoring.metrics` lacks its optional dependency."""
     try:
-        importlib.import_module("politics.metrics")
+        importlib.import_module("politics.monitoring.metrics")
     except ModuleNotFoundError as exc:
         raise typer.BadParameter(f"--metrics-port: {exc}") from exc
 
@@ -53,7 +53,7 @@ def serve_metrics(
     stores: "Mapping[str, Register] | None" = None,
 ) -> Iterator[None]:
     """Serve metrics until the block exits, and log the port under `subject`."""
-    from politics.metrics import serve
+    from politics.monitoring.metrics import serve
 
     with contextlib.ExitStack() as stack:
         try:

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from sqlalchemy import BigInteger, Column, Connection, Index, Table, Text, case, delete, insert, select
 
 from election.errors import StaleFence
-from politics.jobs.database import Database
+from politics.jobs.databases.database import Database
 from politics.jobs.errors import BadJob
 from politics.jobs.tables import metadata
 from politics.jobs.typed_json import as_json, dumps

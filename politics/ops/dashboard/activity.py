@@ -4,8 +4,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from politics.ops.overview.incidents import HOUR
-from politics.ops.overview.wording import outcome_label
+from politics.ops.status.incidents import HOUR
+from politics.ops.status.wording import outcome_label
 from politics.worker.history.runs import DONE, FAILED, SKIPPED, RunRecord
 
 STEP_SECONDS = 5

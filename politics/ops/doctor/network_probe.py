@@ -13,7 +13,7 @@ from pathlib import Path
 from discovery.addresses import advertised_hosts, configured_interfaces, store_hosts
 from discovery.beacon.links import MdnsLink, select_links
 from discovery.interfaces import Interface, format_interfaces, interfaces
-from discovery.remote.server import Server
+from discovery.remote.serving.server import Server
 from election.clock import SystemClock
 from politics.ops.doctor.network import HostNetwork
 

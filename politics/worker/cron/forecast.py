@@ -8,7 +8,7 @@ restarting, or waits for a thread. Times are Unix times in milliseconds.
 """
 
 from politics.worker.cron.state import RUNNING, Tick
-from politics.worker.instants import NEVER_MS
+from politics.worker.record.instants import NEVER_MS
 
 OVERDUE_MS = 30_000
 """How long another schedule's tick is left to its processes. Monitoring reports it as late after a minute."""

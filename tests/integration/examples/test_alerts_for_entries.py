@@ -14,9 +14,9 @@ import pytest
 
 from politics import Group, Scheduler
 from politics.health.local import local_report
-from politics.metrics import Metrics
-from politics.ops.overview.health_check import Status, check_problems
-from politics.ops.overview.polling.groups import GroupPoller
+from politics.monitoring.metrics import Metrics
+from politics.ops.status.health_check import Status, check_problems
+from politics.ops.status.polling.groups import GroupPoller
 from politics.peers.obstacles import find_broken_sources
 from politics.peers.peer import SchedulerPeer, parse
 from politics.peers.timing import job_set_of

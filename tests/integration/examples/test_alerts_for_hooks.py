@@ -13,7 +13,7 @@ from election import ask_to_resign
 from politics import Group, StaticQueueWorker, TokenWorker
 from politics.health.local import local_report
 from politics.health.readiness import why_not_ready
-from politics.metrics import Metrics
+from politics.monitoring.metrics import Metrics
 from tests.support.alerts import SCRAPE_SECONDS, assert_pages, metrics_of, scrape, scrape_for
 
 GROUP = "mailer"

@@ -60,7 +60,7 @@ fcntl.fcntl, os.fsync = ask, lambda file: calls.append("fsync")
 from election import FenceGuard
 with FenceGuard("ledger").locked(".", 7):
     print(calls)
-from election.fence import full_fsync
+from election.fencing.guard import full_fsync
 from politics.jobs import Queue
 calls.clear()
 with Queue("sqlite:///jobs.db") as queue:

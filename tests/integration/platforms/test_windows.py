@@ -199,7 +199,7 @@ def test_listener_detects_a_disconnect_immediately(tmp_path: Path) -> None:
     """Windows has only `select`, which ignores sockets that are registered during a wait."""
     program = """
 import socket, threading
-from discovery.remote.listener import Listener
+from discovery.remote.serving.listener import Listener
 
 listener, gone = Listener("127.0.0.1", 0, accepted=print, tick=lambda: None, every=3600.0), threading.Event()
 listener.start()

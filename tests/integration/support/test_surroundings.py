@@ -14,7 +14,7 @@ import os, sys
 from election.stores.default_store import default_store
 
 def test_environment(tmp_path_factory):
-    assert "discovery.remote.auth" not in sys.modules, "it may have read the caller's shared key"
+    assert "discovery.remote.access.shared_key" not in sys.modules, "it may have read the caller's shared key"
     names = set(os.environ)
     assert [name for name in names if name.startswith("POLITICS_")] == ["POLITICS_INTERFACES"]
     assert os.environ["POLITICS_INTERFACES"] == "127.0.0.1"

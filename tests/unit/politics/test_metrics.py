@@ -11,7 +11,7 @@ from prometheus_client import REGISTRY, Gauge
 
 from election import Event
 from election.events import EventKind
-from politics.metrics import MetricFamilies, Metrics, serve
+from politics.monitoring.metrics import MetricFamilies, Metrics, serve
 from politics.monitoring.workers import update_metrics
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE

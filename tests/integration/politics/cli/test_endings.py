@@ -13,8 +13,8 @@ import pytest
 from election import ask_to_resign
 from politics import Group
 from politics.ops.dashboard.timeline import History
-from politics.ops.overview.health_check import Status
-from politics.ops.overview.polling.groups import GroupPoller, no_discovery
+from politics.ops.status.health_check import Status
+from politics.ops.status.polling.groups import GroupPoller, no_discovery
 from politics.settings import find_store
 from politics.testing.rehearsal import Rehearsal
 from tests.support.commands import politics

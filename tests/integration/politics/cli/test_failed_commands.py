@@ -8,7 +8,7 @@ import pytest
 
 from election import Lock, ReadWriteLock, look, open_register
 from politics.health.status import read_status
-from politics.ops.overview.polling.all_groups import SHOW_ALL_LIMIT
+from politics.ops.status.polling.all_groups import SHOW_ALL_LIMIT
 from tests.support.commands import politics
 from tests.support.overview import leave_locks
 

@@ -120,6 +120,6 @@ def test_unusable_port_is_a_usage_error(tmp_path: Path) -> None:
 
 
 def test_missing_extra_error_has_the_install_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(sys.modules, "politics.metrics", raising=False)
+    monkeypatch.delitem(sys.modules, "politics.monitoring.metrics", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     assert "pip install prometheus-client" in usage_error(tmp_path, 0)

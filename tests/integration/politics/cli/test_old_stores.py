@@ -193,7 +193,7 @@ def test_abandoned_locks_of_all_pages_share_one_wait(store, monkeypatch):
         register.swap(name, replace(decode(name, cell.data), state=State.HELD, ttl_ms=60_000).encode(), cell.version)
 
     clock = Clock()
-    monkeypatch.setattr("election.removal.SystemClock", lambda: clock)
+    monkeypatch.setattr("election.admin.removal.SystemClock", lambda: clock)
     monkeypatch.setattr("politics.cli.old_locks.now", clock.now)
     monkeypatch.setattr("politics.cli.old_locks.time", clock)
     with closing(open_register(store)) as register:

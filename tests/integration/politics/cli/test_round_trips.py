@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from election import open_register
-from election.many_leases import read_cells
+from election.admin.many_leases import read_cells
 from election.record import decode
 from election.register import Swap
 from politics import Lock, Scheduler, ShardWorker, run_history

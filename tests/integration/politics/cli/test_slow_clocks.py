@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from discovery.board.cells import ROSTER
+from discovery.store_announcements.cells import ROSTER
 from election import Candidate, LeasePolicy, NotElected, look, open_register
 from election.clock import wall_ms
 from election.record import is_retired

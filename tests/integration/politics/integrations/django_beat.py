@@ -22,10 +22,10 @@ from django.db import connection
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
-from politics.integrations.beat_agenda import BeatAgenda, to_datetime, to_instant
-from politics.integrations.beat_record import Position, digest_of
-from politics.integrations.beat_rows import save_run
 from politics.integrations.celery import LeaderScheduler, last_run
+from politics.integrations.celery_beat.agenda import BeatAgenda, to_datetime, to_instant
+from politics.integrations.celery_beat.record import Position, digest_of
+from politics.integrations.celery_beat.rows import save_run
 
 START = datetime(2026, 3, 15, 23, 45, 20, tzinfo=UTC)
 MINUTE = timedelta(minutes=1)

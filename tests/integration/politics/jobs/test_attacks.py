@@ -17,8 +17,9 @@ import pytest
 from sqlalchemy import text
 
 from election.errors import BadStoreURL, StoreUnavailable, StoreUnusable
-from politics.jobs import Queue, database
+from politics.jobs import Queue
 from politics.jobs.admin import queues_with_waiting_jobs
+from politics.jobs.databases import database
 from tests.integration.politics.jobs.conftest import ON_MYSQL, ON_POSTGRESQL, Make
 from tests.support import warm
 from tests.support.processes import ROOT, python

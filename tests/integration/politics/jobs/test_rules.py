@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import pytest
 from sqlalchemy import Double, literal, text
 
-from politics.jobs.database import Change, Database, Prepared
+from politics.jobs.databases.database import Change, Database, Prepared
 from politics.jobs.tables import JobState
 from politics.jobs.transitions import JobTable
 

@@ -12,10 +12,10 @@ from sqlalchemy import Engine, event, text
 from election import StoreUnavailable
 from election.stores.connections.idle_connection import IDLE_TRANSACTION_SECONDS, is_readable
 from politics.jobs import Jobs, KeyTaken, Queue, bulk_insert
-from politics.jobs import mysql as mysql_adapter
-from politics.jobs import postgresql as postgresql_adapter
 from politics.jobs.admin import JobAdmin
-from politics.jobs.server_pool import DatabaseServer
+from politics.jobs.databases import mysql as mysql_adapter
+from politics.jobs.databases import postgresql as postgresql_adapter
+from politics.jobs.databases.server_pool import DatabaseServer
 from politics.jobs.tables import JobState
 from tests.integration.politics.jobs.conftest import ON_MYSQL, ON_POSTGRESQL, THROUGH_PGBOUNCER
 from tests.support.queues import drained, row, taken, term, users_engine

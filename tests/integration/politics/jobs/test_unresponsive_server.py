@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from election import StoreUnavailable
-from politics.jobs import Queue, mysql, postgresql, server_pool
+from politics.jobs import Queue
+from politics.jobs.databases import mysql, postgresql, server_pool
 from tests.integration.politics.jobs.conftest import ON_MYSQL, ON_POSTGRESQL
 from tests.support.processes import python
 from tests.support.queues import drained, taken

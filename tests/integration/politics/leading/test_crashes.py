@@ -11,7 +11,7 @@ from election import Candidate, LeasePolicy, look, open_register
 from election.locks.rules import ALWAYS, CONTINUOUS_KEY
 from election.record import State
 from politics import Group, lead
-from politics.worker.attempts import CRASHES, MAX_CRASHES
+from politics.worker.record.attempts import CRASHES, MAX_CRASHES
 from tests.support.leaders import KINDS
 from tests.support.waiting import DEADLINE, STEADY_TTL, until
 

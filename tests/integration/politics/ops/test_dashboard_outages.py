@@ -12,7 +12,7 @@ from playwright.sync_api import expect
 
 from discovery import Registry
 from politics.jobs import Queue
-from politics.ops.overview.incidents import MIN_INCIDENT_SECONDS
+from politics.ops.status.incidents import MIN_INCIDENT_SECONDS
 from tests.support.dashboard import NO_DISCOVERY, dashboard, group_of
 from tests.support.processes import running
 from tests.support.waiting import DEADLINE

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from discovery.beacon import Announcement, Beacon
-from discovery.board.cells import ROSTER, read_roster
+from discovery.store_announcements.cells import ROSTER, read_roster
 from election import open_register
 from election.stores.memory import MemoryRegister
 from politics import Peer, TokenWorker

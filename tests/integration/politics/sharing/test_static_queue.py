@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from politics.worker.attempts import MAX_CRASHES
+from politics.worker.record.attempts import MAX_CRASHES
 from tests.support.commands import politics
 from tests.support.harness import Event, MakeStage, Process, Stage
 from tests.support.programs.bucket_worker import Sharer

@@ -8,7 +8,7 @@ import pytest
 
 from politics import Group, TokenWorker
 from politics.health.local import local_report
-from politics.metrics import Metrics
+from politics.monitoring.metrics import Metrics
 from politics.runtime.daemon import subscribe
 from tests.support.waiting import until
 

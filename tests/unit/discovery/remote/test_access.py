@@ -3,7 +3,7 @@
 import pytest
 
 from discovery.errors import BadAccessRule
-from discovery.remote.security import TLS, Access
+from discovery.remote.access.security import TLS, Access
 
 A, B, X = "192.0.2.1", "192.0.2.2", "203.0.113.7"
 

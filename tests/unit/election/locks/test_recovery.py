@@ -21,8 +21,8 @@ from election import (
 )
 from election.cell import write_orders
 from election.locks import recovery
+from election.locks.read_lease import LockCandidate
 from election.locks.rules import LAST_SUCCESS_KEY
-from election.locks.shared_lease import LockCandidate
 from election.record import Record, State
 from election.runtime.loggers import warn_once
 from politics.testing import Rehearsal

@@ -13,7 +13,7 @@ from election.stores.adapters import ADAPTERS
 from election.stores.descriptions import address_of, is_network_store, public_url
 from election.stores.urls.application_urls import with_own_options
 from politics.jobs import Queue
-from politics.jobs.database import Database
+from politics.jobs.databases.database import Database
 
 
 def libpq_settings(url: str) -> list[dict[str, Any]]:

@@ -13,7 +13,7 @@ from psycopg.conninfo import conninfo_to_dict
 from redis.connection import parse_url
 
 from election import BadStoreURL, open_register
-from politics.jobs.database import Database
+from politics.jobs.databases.database import Database
 
 pytestmark = pytest.mark.slow
 

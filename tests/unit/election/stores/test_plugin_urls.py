@@ -5,7 +5,7 @@ import pytest
 from election import BadStoreURL, open_register
 from election.stores.default_store import choose_store
 from election.stores.urls.plugin_urls import shown_url, without_login, without_secrets
-from politics.jobs.database import Database
+from politics.jobs.databases.database import Database
 
 SHOWN = {
     "acme://a:1,[::1]:2/shop?prefix=staging": "acme://a:1,[::1]:2/shop?prefix=staging",

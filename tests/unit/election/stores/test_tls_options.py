@@ -7,7 +7,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from election import BadStoreURL, open_register
-from politics.jobs.database import Database
+from politics.jobs.databases.database import Database
 
 # Each mode, from the weakest, with the options that ask for it.
 SPELLINGS = {

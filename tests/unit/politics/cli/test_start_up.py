@@ -48,7 +48,7 @@ def test_worker_package_imports_its_names_and_modules_on_first_use() -> None:
 def test_exit_handler_for_abandoned_jobs_is_registered_before_anything_leads() -> None:
     """Exit handlers run in reverse order, and this one must follow the one that stops workers."""
     ended = run_fresh("import sys; from politics import lead; print(*sys.modules)")
-    assert "politics.worker.abandoned" in ended.stdout.split()
+    assert "politics.worker.record.abandoned" in ended.stdout.split()
 
 
 PRINTS_THE_MODULE_THAT_LOGURU_SEES = """

@@ -25,11 +25,11 @@ from election import BadPolicy, Candidate, look
 from election.locks.rules import ALWAYS, CONTINUOUS_KEY
 from election.record import MAX_HOST_LENGTH, MAX_NAME_BYTES, MAX_NUMBER, MAX_RECORD_BYTES, Record, State
 from election.stores.memory import MemoryRegister
-from politics.integrations.beat_agenda import BeatAgenda, microseconds, to_datetime, to_instant
-from politics.integrations.beat_record import Position, digest_of, last_of_interval
 from politics.integrations.celery import LeaderScheduler, last_run
-from politics.worker.attempts import CRASHES, MAX_CRASHES
-from politics.worker.failures import MAX_ERROR_BYTES, Failures
+from politics.integrations.celery_beat.agenda import BeatAgenda, microseconds, to_datetime, to_instant
+from politics.integrations.celery_beat.record import Position, digest_of, last_of_interval
+from politics.worker.record.attempts import CRASHES, MAX_CRASHES
+from politics.worker.record.failures import MAX_ERROR_BYTES, Failures
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

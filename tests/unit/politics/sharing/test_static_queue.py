@@ -15,7 +15,7 @@ from politics.sharing.consumer import CoordinatorInfo
 from politics.sharing.progress import Progress
 from politics.testing import TwoWorkers, WorkerClock
 from politics.worker.agenda import SlotAgenda
-from politics.worker.slots import Slot
+from politics.worker.record.slots import Slot
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ import pytest
 from election import LeasePolicy
 from election.record import Record, State
 from election.rules import View
-from politics.worker.priority import Standing, should_bid
+from politics.worker.turn_taking.priority import Standing, should_bid
 
 
 @pytest.mark.parametrize(

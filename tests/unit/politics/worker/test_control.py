@@ -9,7 +9,7 @@ import pytest
 
 from election import BadPolicy, Candidate, ElectionError
 from politics import Group, Retry, Scheduler, TokenWorker
-from politics.runtime.outcome import CANCELED
+from politics.runtime.run.outcome import CANCELED
 from tests.support.minutely_job import ALL_KINDS, GROUP, ON_SCHEDULE, YESTERDAY, failing
 from tests.support.minutely_job import start as start
 

@@ -16,7 +16,7 @@ from politics.testing import Rehearsal
 from politics.worker.cron.agenda import TickAgenda
 from politics.worker.cron.policy import TickPolicy
 from politics.worker.cron.schedule import Every
-from politics.worker.slots import Slot, should_restore
+from politics.worker.record.slots import Slot, should_restore
 
 GROUP = "report"
 DAY = 300

@@ -12,7 +12,7 @@ import pytest
 from politics import TokenWorker
 from politics.jobs import Queue
 from politics.jobs.admin import JobAdmin
-from politics.jobs.database import Database
+from politics.jobs.databases.database import Database
 from politics.ops.dashboard import sources
 from politics.ops.dashboard.actions import Actions
 from politics.ops.dashboard.app import Dashboard

@@ -3,7 +3,7 @@
 import pytest
 
 from politics.ops.dashboard.service_incidents import ServiceIncidents
-from politics.ops.overview.incidents import HOUR
+from politics.ops.status.incidents import HOUR
 from tests.support.overview import NOON
 
 URL = "distributed://office/Prices"

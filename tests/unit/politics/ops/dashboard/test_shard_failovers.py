@@ -2,7 +2,7 @@
 
 from election.record import Record, State, Takeover
 from politics.ops.dashboard.timeline import History
-from politics.ops.overview.polling.reading import read_row
+from politics.ops.status.polling.reading import read_row
 from politics.sharding.balance import Owner
 from tests.support.overview import NOON, silent
 

@@ -1,0 +1,1 @@
+"""Connects the job queue to SQLite, PostgreSQL or MySQL. Start at `database.py`, which chooses the backend."""
