@@ -1,6 +1,6 @@
 """Announcements in the lease store, for networks without multicast. Start at `join` and `Board`.
 
-A board needs only compare-and-swap keys (`election.register`). It uses three kinds:
+A *board* is the announcements in one store. It needs only three kinds of compare-and-swap key (`election.register`):
 
 | Key | Written | Contains |
 |---|---|---|

@@ -1,5 +1,6 @@
 """The logic behind the operator commands: `status`, `doctor` and `dashboard`.
 
-Start reading at `overview`, which turns lease records into what `status` and the dashboard display.
-`control.py` writes an operator's orders, such as a pause or a trigger.
+Start reading at `status/`, which turns lease records into what `politics status` and the dashboard display.
+`control.py` writes an operator's orders, such as a pause or a trigger. `lock_records.py` reads the record of
+`politics lock`.
 """

@@ -1,5 +1,7 @@
 """Work distribution: the leader assigns numbered items to every process in its group until all items are done.
 
+This is an add-on, for `StaticQueueWorker` and feeds. `ShardWorker` is in `politics.sharding`, and needs no leader.
+
 An item is a bucket of a `StaticQueueWorker` or an entry read by a `feed`. The leader runs a *coordinator*. Every worker
 runs a *consumer*, which renews a *session* with the coordinator. The lease record holds the coordinator's address, so
 no multicast is needed. Start reading at `static_queue`, then `life_cycle`, `coordinator` and `consumer`.
