@@ -11,9 +11,8 @@ from election.stores.redis.server_state import (
     generation_alias,
     parse_state,
 )
-from politics.ops.doctor.evictions import check_evictions
 from politics.ops.doctor.findings import Level
-from politics.ops.doctor.replicas import check_replicas
+from politics.ops.doctor.redis import check_evictions, check_replicas
 
 MASTER = {
     "run_id": "a",

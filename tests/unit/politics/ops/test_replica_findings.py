@@ -3,7 +3,7 @@
 import pytest
 
 from politics.ops.doctor.findings import Level
-from politics.ops.doctor.replicas import check_replicas
+from politics.ops.doctor.redis import check_replicas
 
 
 @pytest.mark.parametrize(
