@@ -107,6 +107,7 @@ class Limits:
         stops_worker: whether abandoning the call may stop its worker. If not, the worker waits for it to return.
         expiry: how to stop the job if its lease expires. Such a job also keeps its lease through a shutdown.
         check: raises in the stopped loop of a queued task, which has no `expiry`.
+        delegates: whether the job is our own, which only hands out work. Its loops are never stopped.
         item_seconds: the longest time for the job's current item, once its loop is being stopped.
     """
 
@@ -123,4 +124,5 @@ class Limits:
     stops_worker: bool = True
     expiry: Expiry | None = None
     check: Callable[[], None] | None = None
+    delegates: bool = False
     item_seconds: float = ITEM_SECONDS

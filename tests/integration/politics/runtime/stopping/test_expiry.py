@@ -1,14 +1,16 @@
 """A job that has lost its lease, in real processes: its commands, the end of the process, and the release at exit."""
 
+import os
 import subprocess
 import sys
 from contextlib import closing
 
 import pytest
 
-from election import open_register
+from election import ask_to_resign, open_register
 from election.cell import read_record
 from election.record import State
+from politics.sharding.balance import shard_lease_name
 from tests.support.applications import Applications
 from tests.support.commands import politics
 from tests.support.waiting import DEADLINE, STEADY_TTL, until
@@ -30,7 +32,8 @@ def note_state(when="at exit"):
 atexit.register(note_state)  # before ours, so it runs after them
 
 from concurrent.futures import ThreadPoolExecutor
-from politics import TokenWorker
+from multiprocessing.pool import ThreadPool
+from politics import Scheduler, ShardWorker, TokenWorker
 
 def one_step():
     note("started")
@@ -78,6 +81,25 @@ def beside_a_backlog():
     pool.submit(note, "leftover")
     loop()
 
+def beside_a_multiprocessing_backlog():
+    pool = ThreadPool(1)
+    pool.apply_async(when_released)
+    pool.imap(note, ["leftover"] * 2)
+    loop()
+
+def beside_a_terminated_pool():
+    with ThreadPool(1) as pool:
+        results = pool.imap(time.sleep, [0.1] * 10**4)
+        loop()
+
+def beside_a_helper():
+    threading.Thread(target=when_released, daemon=True).start()
+    loop()
+
+def beside_a_running_call():
+    pool.submit(when_released)
+    loop()
+
 def beside_a_thread():
     threading.Thread(target=when_released).start()
     loop()
@@ -114,6 +136,24 @@ class Job(TokenWorker):
 
     def on_elected(self, term):
         threading.Thread(target=expire_on_request, args=(term._lease,), daemon=True).start()
+
+def as_a_shard():
+    class Shard(ShardWorker):
+        def perform(self, shard, term):
+            {job}()
+
+        def on_revoked(self, shard):
+            note("revoked")
+
+    Shard(group="job", shards=1, lease_ttl={ttl}, grace=1.5, announce=False).process()
+
+def run_bucket(bucket, term):
+    {job}()
+
+def on_trigger(**options):
+    jobs = Scheduler("shop", lease_ttl={ttl}, grace=1.5, announce=False)
+    jobs.manual(name="job", **options)({job})
+    jobs.run()
 
 def expire_on_request(lease):
     while not os.path.exists("expire"):
@@ -224,7 +264,13 @@ def test_shutdown_that_leaves_the_lease_to_expire_is_not_a_crash(apps, old_store
 @pytest.mark.real_time(reason="the wait for a loop is limited")
 @pytest.mark.parametrize(
     ("job", "options"),
-    [("loop", ""), ("inner_loop", ""), ("loop", "on_failover='skip'"), ("beside_an_idle_pool", "")],
+    [
+        ("loop", ""),
+        ("inner_loop", ""),
+        ("loop", "on_failover='skip'"),
+        ("beside_an_idle_pool", ""),
+        ("beside_a_terminated_pool", ""),
+    ],
 )
 def test_loop_that_outlasts_a_shutdown_ends_between_two_items(apps, old_store, job, options):
     app = start(apps, job, f"Job(grace=1.5, {options}).process()", ttl=60)
@@ -234,7 +280,33 @@ def test_loop_that_outlasts_a_shutdown_ends_between_two_items(apps, old_store, j
     assert "was interrupted" in apps.read("log")
 
 
-@pytest.mark.parametrize(("job", "leftovers"), [("beside_a_backlog", 2), ("beside_a_thread", 1)])
+@pytest.mark.real_time(reason="the wait for a loop is limited")
+def test_daemon_thread_of_a_stopped_job_keeps_the_lease_until_the_exit_but_is_no_timeout(apps, old_store):
+    app = start(apps, "beside_a_helper", "Job(grace=1.5).process()", ttl=60)
+    app.terminate()
+    assert app.wait(DEADLINE) == 0
+    assert apps.read("notes").splitlines()[-3:] == ["finished", "cleaned up", "at exit: held"]
+    assert "in time" not in apps.read("log")
+    with closing(open_register(old_store)) as store:
+        assert read_record(store, "job")[0].state is State.OPEN
+
+
+@pytest.mark.parametrize("job", ["beside_a_running_call", "beside_a_thread"])
+def test_shard_is_handed_over_after_the_work_that_its_job_has_left(apps, old_store, job):
+    start(apps, job, "as_a_shard()")
+    with closing(open_register(old_store)) as store:
+        ask_to_resign(store, shard_lease_name("job", 0))
+    apps.wait_for("notes", "cleaned up")
+    apps.wait_for("log", "ERROR")  # the handover is slow
+    (apps.folder / "release").touch()
+    apps.wait_for("notes", "revoked")
+    notes = apps.read("notes").splitlines()
+    assert notes[notes.index("cleaned up") :][:3] == ["cleaned up", "leftover", "revoked"]
+
+
+@pytest.mark.parametrize(
+    ("job", "leftovers"), [("beside_a_backlog", 2), ("beside_a_multiprocessing_backlog", 3), ("beside_a_thread", 1)]
+)
 def test_stopped_job_keeps_its_lease_for_the_work_that_it_has_left(apps, old_store, job, leftovers):
     start(apps, job, "stop_on_request(Job()); threading.Event().wait()", ttl=60)
     (apps.folder / "stop").touch()
@@ -263,6 +335,42 @@ def test_loop_that_outlasts_its_time_limit_ends_between_two_items(apps, options)
     notes = apps.read("notes").splitlines()
     assert notes[notes.index("cleaned up") - 1] == "finished"
     assert app.poll() is None
+
+
+@pytest.mark.real_time(reason="the wait for a loop is limited")
+def test_loop_of_a_job_that_never_has_a_successor_ends_between_two_items(apps, old_store):
+    main = "on_trigger(on_failover='skip', time_limit=1)"
+    (apps.folder / "app.py").write_text(PROGRAM.format(job="loop", main=main, ttl=STEADY_TTL))
+    app = apps.start("app.py")
+    until(lambda: politics("trigger", "shop/job", "--wait", "0", "--store", old_store).status == 0, "the trigger")
+    apps.wait_for("log", "TimeLimitExceeded")
+    assert apps.read("notes").splitlines()[-2:] == ["finished", "cleaned up"]
+    assert app.poll() is None
+
+
+INSTALLED_WAYS = {
+    "isolated": "Job(grace=1.5, isolate_runs=True).process()",
+    "shard": "as_a_shard()",
+    "bucket": "import politics; politics.StaticQueueWorker(group='job', buckets=1, grace=1.5).process(run_bucket)",
+    "task": "from politics.jobs import *; jobs = Jobs('sqlite:///jobs.db'); jobs.task(loop).later(); "
+    "JobWorker(jobs, grace=1.5).run()",
+}
+
+
+@pytest.mark.real_time(reason="the wait for a loop is limited")
+@pytest.mark.parametrize("way", INSTALLED_WAYS)
+def test_loop_of_an_installed_application_ends_between_two_items(apps, monkeypatch, way):
+    site = apps.folder / "site-packages"
+    (site / "shop-1.dist-info").mkdir(parents=True)
+    (site / "shop-1.dist-info" / "RECORD").write_text("shop.py,,\n")
+    (site / "shop.py").write_text(PROGRAM.format(job="loop", main="pass", ttl=60))
+    monkeypatch.setenv("PYTHONPATH", str(site), prepend=os.pathsep)
+    app = apps.start("-c", f"from shop import *; {INSTALLED_WAYS[way]}")
+    apps.wait_for("notes", "started")
+    app.terminate()
+    assert app.wait(DEADLINE) == 0
+    notes = apps.read("notes").splitlines()
+    assert notes[notes.index("cleaned up") - 1] == "finished"
 
 
 def test_restarted_worker_serves_its_port_again(apps):
