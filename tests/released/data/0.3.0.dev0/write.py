@@ -19,13 +19,13 @@ from urllib.parse import unquote
 
 socket.gethostname = lambda: "app1"  # keep the real host name out of the samples
 
-from discovery.board.cells import read_sheet  # noqa: E402
 from pymemcache.client import Client  # noqa: E402
 from tests.memcached import Memcached  # noqa: E402
 from tests.mysql_server import MySQLServer  # noqa: E402
 from tests.waiting import until  # noqa: E402
 
 from discovery import Registry  # noqa: E402
+from discovery.board.cells import read_sheet  # noqa: E402
 from election import Candidate, LeasePolicy, open_register  # noqa: E402
 from politics import TokenWorker, feed, items, rows  # noqa: E402
 from politics.jobs import Queue  # noqa: E402

@@ -5,11 +5,10 @@ import logging
 import socket
 from pathlib import Path
 
-from politics.runtime.metadata import mark_shutdown
-
 from election import look
 from election.runtime import process_tags
 from politics import TokenWorker
+from politics.runtime.metadata import mark_shutdown
 from politics.testing import Rehearsal
 
 logging.disable()
