@@ -22,7 +22,7 @@ from politics.leading import lead
 from tests.contract.conftest import Stores, each_store, with_a_server
 from tests.contract.histories import Recorder
 from tests.support.fakes import World
-from tests.support.registers import T, client, read_data
+from tests.support.registers import client, read_data
 from tests.support.servers.proxy import Proxy
 from tests.support.stores import KINDS
 from tests.support.waiting import DEADLINE, SOON, until
@@ -168,7 +168,7 @@ def test_response_to_an_interrupted_call_is_discarded(stores: Stores, name: str)
 
 
 @contextlib.contextmanager
-def sending_ctrl_c(pause: Callable[[], float], stores: Stores) -> Iterator[Callable[[Callable[[], T]], T | None]]:
+def sending_ctrl_c[T](pause: Callable[[], float], stores: Stores) -> Iterator[Callable[[Callable[[], T]], T | None]]:
     """Send SIGINT repeatedly, `pause()` seconds apart.
 
     Yields a function that runs a callable and returns None if it was interrupted. Signals are ignored outside of it.

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from election import BadStoreURL, LeasePolicy, Register, open_register
-from election.locks.read_lease import LockCandidate
+from election.locks.candidates import LockCandidate
 from election.stores.descriptions import address_of, public_url
 from election.witness import WITNESS_CELL, Witness
 from politics.ops.doctor.checks import check_store

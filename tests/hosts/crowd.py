@@ -15,7 +15,7 @@ from pathlib import Path
 
 from election import Lock, NotElected, ReadWriteLock, StoreUnavailable
 from election.batching import BatchFailed
-from election.locks.read_lease import LockCandidate
+from election.locks.lock import LockCandidate  # this program also runs on the last release
 from tests.hosts import holds
 from tests.hosts.report import TTL
 from tests.support.programs.token_worker import Diary, now

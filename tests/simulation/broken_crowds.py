@@ -6,13 +6,13 @@ from dataclasses import replace
 from typing import Any
 
 import election.cell
-import election.locks.read_lease
+import election.locks.candidates
 import election.term
 from election import Candidate, LeaseTerm
 from election.batching import BatchFailed, swap_in_batch
 from election.cell import LeaseCell
 from election.lease import Lease
-from election.locks.read_lease import SharedCell
+from election.locks.candidates import SharedCell
 from election.record import Record
 from election.register import Register
 from election.stores.connections.combiner import Combiner
@@ -126,7 +126,7 @@ CAUGHT = (
     breakage(
         "15",
         "a reader has no second try",
-        (election.locks.read_lease, "repeat_if_batch_fails", never_repeats),
+        (election.locks.candidates, "repeat_if_batch_fails", never_repeats),
         first=7,
     ),
     breakage(

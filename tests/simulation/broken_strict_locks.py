@@ -9,8 +9,8 @@ import election.candidate
 import election.locks.recovery
 from election.cell import LeaseCell
 from election.lease import LeasePolicy
+from election.locks.candidates import LockCandidate
 from election.locks.memory import ViewMemory
-from election.locks.read_lease import LockCandidate
 from election.locks.rules import sharers
 from election.record import Record, State
 from election.rules import View, may_open

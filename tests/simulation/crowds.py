@@ -19,10 +19,10 @@ from typing import Any
 from unittest.mock import patch
 
 import election.cell
-import election.locks.read_lease
+import election.locks.candidates
 from election import Candidate, LeadershipLost, LeaseTerm, StoreUnavailable
 from election.batching import BatchFailed
-from election.locks.read_lease import LockCandidate, SharedCandidate, SharedTerm
+from election.locks.candidates import LockCandidate, SharedCandidate, SharedTerm
 from election.record import Record, State, decode
 from election.register import Cell, Swap
 from election.request_queue import call_with_deadline
@@ -70,7 +70,7 @@ class CrowdWorld(SharedWorld, BackupWorld):
         with (
             super()._patched(),
             patch.multiple(combiner, threading=Threading(), time=Time()),
-            patch.multiple(election.locks.read_lease, threading=Threading(), retrying=seeded),
+            patch.multiple(election.locks.candidates, threading=Threading(), retrying=seeded),
         ):
             yield
 

@@ -8,10 +8,10 @@ from typing import Any
 from unittest.mock import patch
 
 import election.cell
-import election.locks.read_lease
+import election.locks.candidates
 from election import Candidate, LeaseTerm
 from election.locks import rules
-from election.locks.read_lease import LockCandidate, SharedCandidate, SharedCell, SharedTerm
+from election.locks.candidates import LockCandidate, SharedCandidate, SharedCell, SharedTerm
 from election.record import Record, State
 from election.retries import retrying
 from tests.simulation.breakages import Breakage
@@ -37,7 +37,7 @@ class SharedWorld(World):
             stack.enter_context(patch.object(election.cell, "threading", Threading()))
             seeded = functools.partial(retrying, rng=self.jitter.random)
             stack.enter_context(patch.object(election.cell, "retrying", seeded))
-            stack.enter_context(patch.object(election.locks.read_lease, "wall_ms", election.cell.wall_ms))
+            stack.enter_context(patch.object(election.locks.candidates, "wall_ms", election.cell.wall_ms))
             yield
 
     def hold(self, candidate: Candidate) -> None:
@@ -96,7 +96,7 @@ def loss_is_forgotten(others: frozenset[str], me: str, found: Record | None) -> 
     return others if found is None or found.state is State.VACANT else _after_reading(others, me, found)
 
 
-_shared_lease = election.locks.read_lease
+_shared_lease = election.locks.candidates
 
 
 def breakage(what: str, within: int, place: Any, name: str, replacement: Any, first: int = 0) -> Breakage:

@@ -18,8 +18,8 @@ from unittest.mock import patch
 
 import election.locks.recovery
 from election import Candidate, LeaseTerm, StoreUnavailable
+from election.locks.candidates import LockCandidate, SharedCandidate
 from election.locks.memory import ViewMemory
-from election.locks.read_lease import LockCandidate, SharedCandidate
 from election.locks.recovery import Recovery
 from election.locks.rules import sharers
 from election.record import Record, State, decode

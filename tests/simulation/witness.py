@@ -11,7 +11,7 @@ from typing import Any
 
 import election.witness
 from election import Candidate, LeaseTerm
-from election.locks.read_lease import LockCandidate
+from election.locks.candidates import LockCandidate
 from election.record import Record
 from election.register import Cell
 from election.rules import Ask

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 
 from election import Lock, ReadWriteLock, Semaphore, StoreUnavailable, open_register, request_queue
-from election.locks.read_lease import writer_lease_name
+from election.locks.candidates import writer_lease_name
 from election.request_queue import PLACES_AT_FRONT, RequestQueue, call_with_deadline, make_thread_urgent
 from tests.support.busy_connection import crowd_at
 from tests.support.waiting import DEADLINE, until

@@ -3,7 +3,7 @@
 import pytest
 
 from election import Candidate, LeasePolicy
-from election.locks.read_lease import LockCandidate
+from election.locks.candidates import LockCandidate
 from election.testing import FakeClock, FaultyStore
 from election.testing.fakes import Fault, FaultyRegister
 from election.witness import WITNESS_CELL, confirm_no_loss

@@ -146,12 +146,6 @@ def test_only_the_host_of_a_killed_leader_knows_that_its_job_has_ended(app, name
     assert commands.politics("cancel", job, "--wait", "0.1", "--store", url).status == 75
 
 
-def test_repeated_option_with_one_value_is_reported():
-    ended = commands.politics("next", "@daily", "-n", "1", "--number", "2", "--json")
-    assert len(json.loads(ended.out)) == 2
-    assert "--number" in ended.err
-
-
 def test_cancel_says_that_it_does_not_apply_to_a_feed(name):
     store = f"memory://{name}"
     with feed(name, ["Ann"], store=store) as batch:

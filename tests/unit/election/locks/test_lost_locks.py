@@ -8,7 +8,7 @@ import pytest
 
 from election import Candidate, LeaseTerm, ask_to_resign
 from election.cell import read_record
-from election.locks.read_lease import LockCandidate, NextWriterCandidate, SharedCandidate
+from election.locks.candidates import LockCandidate, NextWriterCandidate, SharedCandidate
 from election.testing import FaultyRegister
 from tests.support.fakes import NAME, World
 

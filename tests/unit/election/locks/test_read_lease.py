@@ -7,7 +7,7 @@ import pytest
 from election import BadPolicy, LeaseTerm, StoreUnavailable, ask_to_resign, look
 from election.cell import write_orders
 from election.clock import wall_ms
-from election.locks.read_lease import SharedCandidate
+from election.locks.candidates import SharedCandidate
 from election.locks.rules import (
     DUE_KEY,
     LAST_HOLD_KEY,
@@ -161,7 +161,7 @@ def test_joining_with_a_different_ttl_is_rejected(world: World) -> None:
 @pytest.fixture
 def old_records(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make every record look an hour old to a sharer."""
-    monkeypatch.setattr("election.locks.read_lease.wall_ms", lambda: wall_ms() + 3_600_000)
+    monkeypatch.setattr("election.locks.candidates.wall_ms", lambda: wall_ms() + 3_600_000)
 
 
 @pytest.mark.parametrize("ttl", [5.0, 20.0])

@@ -21,7 +21,7 @@ from election import (
 )
 from election.cell import write_orders
 from election.locks import recovery
-from election.locks.read_lease import LockCandidate
+from election.locks.candidates import LockCandidate
 from election.locks.rules import LAST_SUCCESS_KEY
 from election.record import Record, State
 from election.runtime.loggers import warn_once

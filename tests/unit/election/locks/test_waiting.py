@@ -10,7 +10,7 @@ from election import Lock, NotElected, ReadWriteLock, Register, Semaphore, reque
 from election.cell import LeaseCell, write_orders
 from election.clock import SystemClock
 from election.lease import LeasePolicy
-from election.locks.read_lease import LockCandidate, SharedCandidate
+from election.locks.candidates import LockCandidate, SharedCandidate
 from election.locks.waiting import WaitStrategy
 from election.testing import FaultyStore
 from politics.testing import Rehearsal
