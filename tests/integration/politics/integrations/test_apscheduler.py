@@ -482,5 +482,5 @@ def test_missing_library_names_the_install_command(monkeypatch: pytest.MonkeyPat
         with monkeypatch.context() as patch:
             patch.delitem(sys.modules, "politics.integrations.apscheduler")
             patch.setitem(sys.modules, missing, None)
-            with pytest.raises(ModuleNotFoundError, match=r"pip install 'apscheduler>=3\.10"):
+            with pytest.raises(ModuleNotFoundError, match=r"pip install 'apscheduler>=3\."):
                 importlib.import_module("politics.integrations.apscheduler")

@@ -201,6 +201,7 @@ def test_read_only_file_is_reported(tmp_path: Path) -> None:
         queue.put(1)
     code = f"""
 import os, sys
+import urllib.request  # for `Path.as_uri`: the other user may be unable to read this Python's library
 from politics.jobs import Queue
 os.chmod({str(tmp_path)!r}, 0o755); os.chmod({str(tmp_path / "jobs.db")!r}, 0o444)
 if os.getuid() == 0: os.setuid(65534)
