@@ -4,6 +4,7 @@ Each library runs in one or four processes, which wait for a start signal so tha
 """
 
 import asyncio
+import atexit
 import contextlib
 import itertools
 import logging
@@ -63,6 +64,7 @@ def procrastinate(url: str) -> tuple[Callable[[int], object], Callable[[], objec
     conninfo = url.partition("?")[0]
     putting = App(connector=SyncPsycopgConnector(conninfo=conninfo))
     putting.open()
+    atexit.register(putting.close)
     with contextlib.suppress(Exception):  # another process already created the tables
         putting.schema_manager.apply_schema()
     task = putting.task(name="nothing")(nothing)
