@@ -1,5 +1,6 @@
 """Things that make the `traceback` module raise."""
 
+from importlib.machinery import ModuleSpec
 from types import FunctionType
 
 
@@ -18,4 +19,5 @@ class _ReplacedArchive:
 def with_unreadable_source(function):
     """Return a copy of a function whose source cannot be read, as after a deployment has replaced its zipapp."""
     code = function.__code__.replace(co_filename="/nonexistent/shop.pyz/shop.py")
-    return FunctionType(code, {**function.__globals__, "__loader__": _ReplacedArchive(), "__spec__": None})
+    spec = ModuleSpec("shop", _ReplacedArchive())
+    return FunctionType(code, {**function.__globals__, "__loader__": spec.loader, "__spec__": spec})
