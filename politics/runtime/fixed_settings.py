@@ -32,8 +32,9 @@ class FixedSettings:
         self._watch(worker)
 
     def add_arguments(self, worker: object, values: Mapping[str, object]) -> None:
-        """Fix settings that are only constructor arguments."""
+        """Fix settings that are only arguments. They override the attributes that the worker has so far."""
         self._arguments = self._arguments.union(values)
+        self._attributes = {name: seen for name, seen in self._attributes.items() if name not in values}
         self.add_attributes(worker, values)
 
     def is_changed_by(self, name: str, value: object) -> bool:
