@@ -15,6 +15,7 @@ from queue import Empty, SimpleQueue
 
 from discovery.remote.cancellation import CancelScope
 from election.runtime.forks import ProcessLocal
+from election.runtime.greenlets import real_threads
 
 THREAD_IDLE_SECONDS = 1.0
 """How long a thread waits for another operation. Starting one costs more than a remote call."""
@@ -26,6 +27,9 @@ _idle_threads = ProcessLocal(list[_Inbox])
 
 def _start(work: Callable[[], object]) -> None:
     """Call `work`, which must not raise, on an idle thread or else on a new one."""
+    if real_threads():  # an idle greenlet would block on the inbox, or belong to an OS thread that no longer runs it
+        threading.Thread(target=work, name="awaited call", daemon=True).start()
+        return
     try:
         inbox = _idle_threads.get().pop()
     except IndexError:

@@ -56,6 +56,19 @@ try:
 except CallTimeout:
     print("timed out")
 """
+AWAITING_CLIENT = """
+import asyncio, sys
+from discovery.remote import AsyncProxy, Client
+
+{patch}
+
+def call():
+    counter = AsyncProxy(Client(connect_timeout=60).proxy(sys.argv[1]))
+    print("result:", asyncio.run(counter.connect()), flush=True)
+
+{first_call}
+call()
+"""
 
 
 class Counter:
@@ -102,3 +115,20 @@ def test_call_times_out_on_a_connection_from_before_the_patch(library):
             counter.finish.set()
     assert code == 0, output
     assert "timed out" in client.lines
+
+
+@pytest.mark.parametrize(
+    ("library", "first_call"),
+    [
+        ("gevent", "call()"),
+        ("eventlet", "call()"),
+        ("gevent", "import gevent; gevent.get_hub().threadpool.apply(call)"),
+    ],
+    ids=["gevent", "eventlet", "gevent's pool"],
+)
+def test_awaited_calls_return_after_a_late_patch(library, first_call):
+    program = AWAITING_CLIENT.format(patch=PATCHES[library], first_call=first_call)
+    with Server("127.0.0.1") as server, python(program, server.serve(Counter())) as client:
+        code, output = client.result()
+    assert code == 0, output
+    assert client.lines.count("result: None") == 2
