@@ -5,6 +5,7 @@ import csv
 import gzip
 import itertools
 import sqlite3
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -164,6 +165,17 @@ def test_what_the_feed_left_in_its_directory_is_no_new_batch(store):
     Path("in/c.csv").touch()
     with pytest.raises(BadPolicy):
         finish(store, directory)
+
+
+def test_feed_succeeds_although_its_source_exits_once_it_is_drained(store):
+    as_directory("ab", None)
+    with feed("orders", lambda: directory() or sys.exit("no input"), store=store) as batch:
+        work = items(batch)
+        for path in work:
+            with work:
+                path.unlink()
+        batch.wait()
+    assert directory() == []
 
 
 @pytest.mark.parametrize("first", ["a", ""])
