@@ -6,10 +6,12 @@ rollback would let the rerun commit half a batch. So we trace the stop on its wa
 1. While Python compares it with a clause that rolls back, and only then, the stop is an `Exception`.
 2. If another clause of that `try` is meant for the stop, that one runs instead. If it ends in `raise`, it has not dealt
    with the stop, so we jump from there to the clause that rolls back, as a debugger would.
-3. After the rollback the stop is raised again: before the next statement, or else as the function ends.
+3. After the rollback the stop is raised again, before the next statement or as the clause ends. A `with` block around
+   the clause must see it, or it would commit. If Python lacks `ctypes`, the end of the function has to do.
 """
 
 import contextlib
+import functools
 import sys
 from collections.abc import Iterable
 from types import FrameType
@@ -28,7 +30,7 @@ class Rollbacks:
     """Follows the stops of one call of a job. Create it on the job's thread. Its public methods are thread-safe."""
 
     def __init__(self) -> None:
-        self._tracer = LineTracer(self._on_line, self._on_exit)
+        self._tracer = LineTracer(self._on_line, self._on_exit, self._on_clause_end)
         self._clauses = dict[FrameType, Iterable[RollbackClause]]()
         self._running = dict[FrameType, tuple[RollbackClause, LeadershipLost]]()
         """The frames that have caught a stop to roll back, and have yet to raise it again."""
@@ -60,7 +62,8 @@ class Rollbacks:
             if isinstance(stop, LeadershipLost) and frame.f_lineno not in clause.lines:
                 del self._running[frame]  # a stop has left the clause without our help
             elif is_in(frame.f_lineno, clause.stops):
-                del self._running[frame]
+                if not is_in(frame.f_lineno, clause.guarded):  # otherwise it has to be raised once more
+                    del self._running[frame]
                 raise caught
         if not isinstance(stop, LeadershipLost) or isinstance(stop, Exception):
             return
@@ -84,6 +87,19 @@ class Rollbacks:
         with contextlib.suppress(ValueError):  # Python refuses the jump
             frame.f_lineno = clause.first_line  # type: ignore[misc]
 
+    def _on_clause_end(self, frame: FrameType) -> None:
+        if frame not in self._running:
+            return
+        _clause, caught = self._running[frame]
+        handled = sys.exception()
+        is_ours = handled is caught or (isinstance(handled, BaseExceptionGroup) and caught in handled.exceptions)
+        if is_ours and (ctypes := load_ctypes()):
+            # Raising skips the instruction that ends the clause, so the thread would be handling the stop forever.
+            ctypes.pythonapi.PyErr_SetHandledException(ctypes.py_object(None))
+            self._end_disguise()
+            del self._running[frame]
+            raise caught
+
     def _on_exit(self, frame: FrameType) -> None:
         self._end_disguise()
         self._clauses.pop(frame, None)
@@ -101,3 +117,13 @@ def _suspended_frames(generator: Any) -> Iterable[FrameType]:
     while frame := getattr(generator, "gi_frame", None):
         yield frame
         generator = generator.gi_yieldfrom
+
+
+@functools.cache
+def load_ctypes() -> Any:
+    """Return the module, or None if it cannot call the interpreter. Some Python builds lack it."""
+    try:
+        import ctypes
+    except ImportError:
+        return None
+    return ctypes if hasattr(getattr(ctypes, "pythonapi", None), "PyThreadState_Get") else None
