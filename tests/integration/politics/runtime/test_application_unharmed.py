@@ -162,7 +162,7 @@ def test_leaving_the_block_under_anyio_is_not_canceled_again_and_again(workers):
 
 
 PROGRAM = """
-import asyncio, signal, sys
+import asyncio, gc, signal, sys
 import anyio
 from politics import Scheduler
 
@@ -218,3 +218,10 @@ def test_exit_of_a_signal_handler_that_interrupts_a_job_reaches_the_application(
 def test_exit_does_not_wait_for_a_job_in_a_stopped_loop(tmp_path, after):
     main = "asyncio.new_event_loop().run_until_complete(main())"
     assert "ended by RuntimeError" in run_program(tmp_path, "asyncio.get_running_loop().stop()", main, after)
+
+
+def test_block_that_is_collected_inside_one_of_our_locks_does_not_deadlock(tmp_path):
+    main = "gc.disable(); loop = asyncio.new_event_loop(); loop.run_until_complete(main())"
+    stopping = "jobs._politics.life_cycle._stop"
+    after = f"error.__traceback__ = None\n    with {stopping}._cond: gc.collect()\n    print({stopping}.wait())"
+    assert "True" in run_program(tmp_path, "asyncio.get_running_loop().stop()", main, after)
