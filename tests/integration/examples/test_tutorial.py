@@ -47,7 +47,10 @@ def test_next_lists_ticks_and_trigger_runs_one() -> None:
 
 def test_outbox_rejects_a_paused_leader() -> None:
     Path("mailer.py").write_text((ROOT / "examples/outbox.py").read_text())
-    with running(*QUICK, "--schedule", "* * * * * *") as first:
+    # `politics run` would restart a tenth of a lease after the freeze, which can be sooner than the job's write.
+    start = "mailer.Mailer(lease_ttl=1, schedule='* * * * * *').start()"
+    application = f"import logging, threading, mailer; logging.basicConfig(); {start}; threading.Event().wait()"
+    with running(sys.executable, "-c", application) as first:
         first.line("writing the letter of")
         suspend(first.popen)
         with running(*QUICK, "--schedule", "* * * * * *") as second:
