@@ -1,7 +1,7 @@
 """A task takes dataclasses behind `type` aliases and generics, and values in a `frozendict`."""
 
 import contextlib
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import date
 from typing import TYPE_CHECKING
 
@@ -78,6 +78,18 @@ def test_bound_and_constraints_of_a_generic_task_count(jobs):
         return repr(given)
 
     assert received(jobs, show, [Order(1), Box(2)]) == repr([Order(1), Box(2)])
+
+
+@pytest.mark.parametrize("annotation", [Orders, Parcel, Crate], ids=["alias", "generic base", "default type"])
+def test_class_that_is_named_directly_wins_over_a_namesake(jobs, annotation):
+    other_order = make_dataclass("Order", ["number"])
+
+    def is_other_order(earlier: annotation | None, order: other_order):
+        return type(order) is other_order
+
+    receipt = jobs.task(is_other_order).later(None, other_order(1))
+    with JobWorker(jobs):
+        assert receipt.result(DEADLINE) is True
 
 
 def test_error_names_an_alias_that_cannot_be_resolved(jobs):
