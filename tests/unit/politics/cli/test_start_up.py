@@ -117,3 +117,19 @@ def test_error_during_the_imports_is_reported_and_resumes_the_collector(monkeypa
     assert "shared key" in ended.stderr
     assert "Traceback" not in ended.stderr
     assert ended.stdout.split()[-1] == "True"
+
+
+LOSES_RICH_WHILE_IT_LOCKS = """
+import sys
+from politics.__main__ import main
+
+sys.addaudithook(lambda event, _: event == "subprocess.Popen" and sys.modules.update({"rich.console": None}))
+main()
+"""
+
+
+def test_command_is_stopped_normally_after_a_deployment_has_removed_the_environment() -> None:
+    line = "lock report --store memory:// --time-limit 0.1 -- sleep 600"
+    ended = run_fresh(LOSES_RICH_WHILE_IT_LOCKS, *line.split())
+    assert ended.returncode == 124
+    assert "time limit exceeded" in ended.stderr
