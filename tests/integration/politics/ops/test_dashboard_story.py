@@ -77,14 +77,14 @@ class Screens:
         expect(self.page.locator("#groups .state")).to_have_text([*states.values()])
 
     def agree_on_owners(self, *processes):
-        """Wait until both say that these processes own all the shards."""
+        """Wait until both say that these processes own all the shards, and no handover is left to do."""
 
         def owners():
             (row,) = json.loads(self.status("index", "--json").out)
             shards = row.get("shards")
-            return shards and not shards["free"] and {owner["pid"] for owner in shards["owners"]}
+            return shards and not shards["free"] and {owner["pid"]: owner["count"] for owner in shards["owners"]}
 
-        until(lambda: owners() == {process.popen.pid for process in processes}, "the owners")
+        until(lambda: owners() == {process.popen.pid: 6 // len(processes) for process in processes}, "the owners")
         expect(group_of(self.page, "index").locator(".leader")).to_contain_text(f"6 shards, {len(processes)} owner")
 
     def list_incidents(self, *, current, ended):
