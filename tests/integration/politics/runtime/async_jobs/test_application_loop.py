@@ -543,6 +543,29 @@ def test_trio_runs_the_jobs_in_their_own_loop(workers, endings):
     trio.run(main)
 
 
+def test_closing_a_generator_under_trio_waits_for_the_job(workers, endings):
+    started = threading.Event()
+
+    async def clean_up_slowly(*_):
+        started.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.2)
+
+    async def serve():
+        async with workers.make("scheduler", clean_up_slowly) as worker:
+            yield worker
+
+    async def main():
+        async with contextlib.aclosing(serve()) as generator:
+            worker = await anext(generator)
+            await trio.to_thread.run_sync(until, started.is_set)
+        assert (endings, worker.running) == ([Ending.INTERRUPTED], False)
+
+    trio.run(main)
+
+
 def test_fake_clock_runs_the_jobs_in_its_own_loop(fake_clock):
     jobs = Scheduler("shop")
     runs = []
