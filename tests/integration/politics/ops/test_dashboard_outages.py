@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import secrets
 import sqlite3
 import sys
 import time
@@ -23,6 +24,8 @@ OUTAGE_SECONDS = 30
 AFTERMATH_SECONDS = 25
 """Longer than the dashboard holds back a problem that follows an outage."""
 ALL_CLEAR = "Nothing needs your attention."
+SECRET = secrets.token_hex(32)
+"""Hides the services of other tests, whose failed health checks would be incidents too."""
 SCHEDULER = """
 import sys
 from politics import Scheduler
@@ -90,9 +93,10 @@ def test_outage_of_the_store_under_two_schedulers_a_queue_and_a_loan(
             stack.enter_context(running(sys.executable, "-c", SCHEDULER, store, scheduler, env=discovery))
         letters = stack.enter_context(Queue(database, "letters"))
         letters.put("Ann")
-        lab = stack.enter_context(Registry("lab", store=store, interfaces=["127.0.0.1"]))
+        lab = stack.enter_context(Registry("lab", store=store, secret=SECRET, interfaces=["127.0.0.1"]))
         printer = lab.register("Printer", print)
-        _, url = stack.enter_context(dashboard("--store", store, "--jobs", database, "--port", 0, **discovery))
+        command = dashboard("--store", store, "--jobs", database, "--port", 0, POLITICS_SECRET=SECRET, **discovery)
+        _, url = stack.enter_context(command)
         page = visit(url)
         loan = stack.enter_context(contextlib.ExitStack())
         loan.enter_context(lab.borrow(printer, timeout=DEADLINE))
