@@ -7,6 +7,7 @@ import asyncio
 import functools
 import json
 import multiprocessing
+import os
 import signal
 import subprocess
 import sys
@@ -110,14 +111,10 @@ class Worker(TokenWorker):
 
 def serve(worker, job):
     """Act like a server that reloads on SIGTERM: it stops its worker, stays up, and starts the worker again."""
-
-    def on_sigterm(*_):
-        if multiprocessing.parent_process():
-            sys.exit()
-        Path("reload").touch()
-
+    # A pool's worker that inherits a Python handler can miss the SIGTERM of `terminate`, which then waits forever.
+    os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     worker.start(job)
-    signal.signal(signal.SIGTERM, on_sigterm)
+    signal.signal(signal.SIGTERM, lambda *_: Path("reload").touch())
     while not Path("reload").exists():
         time.sleep(0.05)
     worker.stop()
