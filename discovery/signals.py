@@ -68,8 +68,7 @@ class SignalQueue:
         # Don't test `threading.current_thread()`: under eventlet it is never the main thread.
         with contextlib.suppress(ValueError):  # not the main thread
             self._previous_wakeup_fd = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
-            # `getsignal` returns None for a handler that was not installed from Python, which cannot be restored.
-            self._previous_handlers = {n: signal.getsignal(n) or signal.SIG_DFL for n in self._signals}
+            self._previous_handlers = {number: _handler_to_restore(number) for number in self._signals}
             _active_queues.append(self)
             for number in self._previous_handlers:
                 signal.signal(number, lambda number, _frame: self.put(number))
@@ -109,6 +108,16 @@ class StopRequest:
     def is_duplicate(self, number: int) -> bool:
         """Return whether a signal that has just arrived belongs to this request."""
         return number == self._number and number != signal.SIGINT and uptime() <= self._duplicates_until
+
+
+def _handler_to_restore(number: int) -> Any:
+    """Return the signal's present handler, or one with the same effect."""
+    handler = signal.getsignal(number) or signal.SIG_DFL  # None: it was not installed from Python
+    if handler is signal.SIG_DFL and number == getattr(signal, "SIGCHLD", None):
+        # A child exits just before the block ends. If the thread that gets this signal is slow to report it, and
+        # Python then finds no function to call, it prints "Signal 17 ignored due to race condition".
+        return lambda _number, _frame: None
+    return handler
 
 
 def _restore_after_fork() -> None:

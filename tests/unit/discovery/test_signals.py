@@ -1,8 +1,10 @@
 """`SignalQueue`: waiting for signals and for wake-ups from other threads."""
 
+import ctypes
 import os
 import queue
 import signal
+import sys
 import threading
 from typing import Any
 
@@ -69,6 +71,20 @@ def test_sighup_is_handled_with_sigterm_unless_the_application_set_it(handler: A
         assert signal.getsignal(signal.SIGHUP) == handler
     finally:
         signal.signal(signal.SIGHUP, before)
+
+
+def test_sigchld_that_reaches_python_after_the_block_is_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    errors: list[object] = []
+    monkeypatch.setattr(sys, "unraisablehook", lambda unraisable: errors.append(unraisable.exc_value))
+    c_handler_of = ctypes.PYFUNCTYPE(ctypes.PYFUNCTYPE(None, ctypes.c_int), ctypes.c_int)(
+        ("PyOS_getsig", ctypes.pythonapi)
+    )
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    with SignalQueue(signal.SIGCHLD):
+        c_handler = c_handler_of(signal.SIGCHLD)
+    c_handler(signal.SIGCHLD)  # as a thread does that got the signal within the block, but no CPU until now
+    ctypes.pythonapi.PyErr_CheckSignals()
+    assert errors == []
 
 
 def test_queue_without_signals_restores_the_wakeup_fd() -> None:
