@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from discovery.beacon.loop import BeaconLoop
 from politics import Scheduler, ShardWorker
 
 
@@ -11,7 +12,13 @@ from politics import Scheduler, ShardWorker
 def passes(monkeypatch):
     passes = []
     all_tasks = asyncio.all_tasks
-    monkeypatch.setattr(asyncio, "all_tasks", lambda *loop: passes.append(True) or all_tasks(*loop))
+
+    def counted(loop=None):
+        if not isinstance(loop, BeaconLoop):  # an earlier test's beacon may still be closing
+            passes.append(True)
+        return all_tasks(loop)
+
+    monkeypatch.setattr(asyncio, "all_tasks", counted)
     return passes
 
 
