@@ -22,7 +22,7 @@ THREAD_IDLE_SECONDS = 1.0
 
 _Inbox = SimpleQueue[Callable[[], object]]
 _idle_threads = ProcessLocal(list[_Inbox])
-"""The inbox of each idle thread. Whoever removes one must put work into it, unless that is the thread itself."""
+"""The inbox of each idle thread. Any other thread that removes one must put work into it."""
 
 
 def _start(work: Callable[[], object]) -> None:

@@ -1,6 +1,6 @@
 """Knows which loans a borrower holds itself, so that a wait for one of those devices can be logged.
 
-They are the loans of its own thread or asyncio task, and those of enclosing `politics borrow` commands. This only
+They are the loans of its own thread or asyncio task, and of enclosing `politics borrow` commands. This only
 decides a warning, never who gets a device.
 """
 
@@ -40,7 +40,7 @@ class BorrowerIdentity:
         return cls(threading.current_thread(), None if task is None else weakref.ref(task))
 
     def waits_for(self, other: BorrowerIdentity) -> bool:
-        """Return whether this borrower cannot go on while `other` waits. A thread waits for its tasks."""
+        """Return whether this borrower cannot continue while `other` waits. A thread waits for its tasks."""
         return self.thread is other.thread and self.task in (None, other.task)
 
 

@@ -1,4 +1,4 @@
-"""Tracks the calls that run on a lendable object, so that those of different borrowers never overlap.
+"""Tracks the calls that run on a lendable object, so that different borrowers' calls never overlap.
 
 | What runs | Until it returns |
 |---|---|

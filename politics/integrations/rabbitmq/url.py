@@ -1,7 +1,7 @@
 """Reads the TLS options of a broker's URL, and finds the URLs whose password kombu cannot mask. No I/O.
 
 kombu parses the rest of a URL. It is not given the TLS options, because it passes them to py-amqp under names that
-py-amqp rejects, and applies those of the first URL to a whole list. No error here quotes a URL.
+py-amqp rejects, and applies the first URL's options to a whole list. No error here quotes a URL.
 """
 
 import re

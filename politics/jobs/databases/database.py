@@ -230,7 +230,7 @@ class Database:
 
     @property
     def pool_size(self) -> int:
-        """How many writes this process can have in progress at once."""
+        """How many writes this process can have in progress at the same time."""
         if isinstance(self._connections, DatabaseServer):
             return self._connections.pool_size
         return 1
@@ -407,7 +407,7 @@ class Database:
     def _run(self, statement: Any, values: Mapping[str, Any]) -> Any:
         """Run a statement once, on a connection of our own.
 
-        - A `Prepared` statement goes straight to the driver, and commits by itself.
+        - A `Prepared` statement goes straight to the driver, and commits automatically.
         - A `Change` gets here only without `RETURNING`. It then takes several statements, so it needs a transaction.
         - Any other statement goes through SQLAlchemy, in a transaction only on a server.
         """

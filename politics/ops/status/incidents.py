@@ -129,7 +129,7 @@ class IncidentLog:
         if about in self._undecided:
             before.append(self._undecided.pop(about))
 
-        # 1. Find the incidents that go on, perhaps as another kind. If two become one, the older remains.
+        # 1. Find the incidents that continue, perhaps as another kind. If two become one, the older remains.
         continued: dict[str, Incident] = {}
         ended: list[Incident] = []
         for incident in sorted(before, key=lambda incident: incident.seen):

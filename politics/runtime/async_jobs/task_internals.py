@@ -19,7 +19,7 @@ Task = asyncio.Task[Any]
 
 _ONLY_WAITING = {"sleep", "Event.wait", "Queue.get"}
 _WAKING_CALLBACKS = {"task_wakeup", "_on_completion", "_handle_completion", "_inner_done_callback", "_release_waiter"}
-"""The callbacks of an awaiting task, and those of `wait`, `as_completed`, `shield` and `wait_for`."""
+"""The callbacks of an awaiting task, and of `wait`, `as_completed`, `shield` and `wait_for`."""
 
 
 def context_of(task: Task) -> Context:
@@ -69,7 +69,7 @@ def _is_given_up(gather: asyncio.Future[Any]) -> bool:
     return gather.done() or getattr(gather, "_cancel_requested", False) or is_abandoned_branch(gather)
 
 
-# Frames. Each list starts with the outermost one, and leaves out ours and those of monitoring agents.
+# Frames. Each list starts with the outermost one, and leaves out our frames and monitoring agents' frames.
 
 
 def package_of_coroutine(coroutine: object) -> str:

@@ -215,6 +215,6 @@ def rebuild_traceback(entries: list[TracebackEntry]) -> TracebackType | None:
     for entry in reversed(entries):
         code = placeholder.__code__.replace(co_filename=entry.file, co_name=entry.function, co_firstlineno=entry.line)
         generator = FunctionType(code, {"__name__": entry.package})()
-        # The offset must be that of a real instruction, or Django's error mail raises.
+        # The offset must point to a real instruction, or Django's error mail raises.
         rebuilt = TracebackType(rebuilt, generator.gi_frame, 0, entry.line)
     return rebuilt

@@ -38,7 +38,7 @@ class Rollbacks:
         """The stop that is an `Exception` at the moment, and its own class."""
 
     def expect_stop(self, frames: Iterable[FrameType]) -> None:
-        """Trace those of the job's frames that would roll back after an error. Never raises."""
+        """Trace each of the job's frames that would roll back after an error. Never raises."""
         with contextlib.suppress(Exception):  # an odd frame or source file must not prevent the stop
             self._tracer.watch(_CONTEXT_MANAGER_EXIT)
             for frame in filter(is_application_frame, frames):

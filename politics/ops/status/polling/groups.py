@@ -179,7 +179,7 @@ class GroupPoller:
         return any(display_name(peer) in schedulers for peer in self._roster.unconfirmed())
 
     def with_suggestion(self, row: Row) -> Row:
-        """Set `similar` in the row of an unknown group whose name resembles that of a discovered one."""
+        """Set `similar` in the row of an unknown group whose name resembles a discovered group's."""
         if not self._named.names or not row.is_unknown or row.members:
             return row
         names = {display_name(peer) for peer in self._discover()}

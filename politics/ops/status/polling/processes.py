@@ -51,7 +51,7 @@ class LiveProcesses:
         return not distinct_stores(members) or self._use_this_store(members)
 
     def discovered_schedulers_here(self) -> dict[str, list[Peer]]:
-        """Return those of the `schedulers` that use our store."""
+        """Return the `schedulers` that use our store."""
         return {name: peers for name, peers in self.schedulers.items() if self._use_this_store(peers)}
 
     def all_schedulers_here(self) -> dict[str, list[Peer]]:
