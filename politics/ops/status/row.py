@@ -64,7 +64,7 @@ class Row:
         runs: the run history, newest first, if it was read.
         lock_succeeded: the Unix time when a lock's last successful run started, according to its run history.
         required, abandoned_in, elsewhere, orphaned, left_behind, has_namesake, leader_reached_tick, store_error,
-            record_error: see `Evidence`.
+            record_error, store_options: see `Evidence`.
     """
 
     lease: LeaseStatus
@@ -97,6 +97,7 @@ class Row:
     leader_reached_tick: bool = False
     store_error: str = ""
     record_error: str = ""
+    store_options: str = ""
 
     @property
     def group(self) -> str:
@@ -175,7 +176,7 @@ class Row:
     def problems(self) -> tuple[Problem, ...]:
         """The verdict on the group, most severe first."""
         if self.stands_for_prefix:
-            return dead_letter_problems(self.lease, self.dead_letters)
+            return dead_letter_problems(self.lease, self.dead_letters, self.store_options)
         if self.is_source:
             return self._source_problems()
         if self.announced and any(map(has_failing_job, self.members)):
@@ -188,7 +189,7 @@ class Row:
             return verdict(self.lease, self.now, self._evidence(self.lease))
         if self.unused:
             last_written = max(self._leases, key=lambda shard: shard.written)
-            return () if self.retired else (unused_problem(last_written, self.group),)
+            return () if self.retired else (unused_problem(last_written, self.group, self.store_options),)
         by_shard = [verdict(shard, self.now, replace(self._evidence(shard), required=True)) for shard in self.shards]
         return worst_first(replace(problem, about=self.group) for problem in _merge_shards(by_shard))
 
@@ -237,6 +238,7 @@ class Row:
             left_behind=self.left_behind,
             has_namesake=self.has_namesake,
             leader_reached_tick=self.leader_reached_tick,
+            store_options=self.store_options,
         )
         # What remains is `has_process`: whether a process that could run the job is alive.
         if self.members:

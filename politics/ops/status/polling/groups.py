@@ -49,6 +49,7 @@ class Omissions:
         listing_failed: `error` is a failed listing, other than a permanent refusal. A dead job may be missing.
         unread: how many announced groups were not read, because there are too many. One of them may have a problem.
         listed_so_far: how many leases an unfinished listing has found, or None.
+        store_options: the options that select the store in a suggested command.
     """
 
     error: str = ""
@@ -57,6 +58,7 @@ class Omissions:
     listing_failed: bool = False
     unread: int = 0
     listed_so_far: int | None = None
+    store_options: str = ""
 
     @property
     def hint(self) -> str:
@@ -67,9 +69,9 @@ class Omissions:
                 "Name the groups to skip this."
             )
         if self.unused == 1:
-            return f"1 unused lease is not shown. {UNUSED_LEASES_HINT}"
+            return f"1 unused lease is not shown. {UNUSED_LEASES_HINT}{self.store_options}"
         if self.unused:
-            return f"{self.unused:,} unused leases are not shown. {UNUSED_LEASES_HINT}"
+            return f"{self.unused:,} unused leases are not shown. {UNUSED_LEASES_HINT}{self.store_options}"
         return self.warning
 
 
@@ -86,6 +88,7 @@ class GroupPoller:
             Without names, the rows are not limited to `MAX_ROWS`.
         asks_leaders: Query the leaders that distribute buckets or items for their progress.
         lists: If False, leave out the groups that only a listing of the store would find.
+        store_options: The options that select this store. Each suggested command ends with them.
     """
 
     def __init__(
@@ -99,12 +102,13 @@ class GroupPoller:
         strict: bool = False,
         asks_leaders: bool = True,
         lists: bool = True,
+        store_options: str = "",
     ) -> None:
         self._register = register
         self._discover = discovered
         self._named = NamedGroups(register, groups, strict=strict, lists=lists)
         self._all = AllGroups(register, few, lists=lists, keeps_all=strict)
-        self._reader = RowReader(where, asks_leaders=asks_leaders)
+        self._reader = RowReader(where, store_options, asks_leaders=asks_leaders)
         self._roster = RosterReader(register)
         self._recent_runs = RecentRuns(register)
         self._snapshot = PollCache(register)
@@ -145,7 +149,9 @@ class GroupPoller:
     def without_listing(self, register: Register) -> "GroupPoller":
         """Return a `strict` poller that never lists. `register` is another connection to the same store."""
         where = self._reader.where
-        return GroupPoller(register, where, self._named.names, self._discover, strict=True, lists=False)
+        options = self._reader.store_options
+        names = self._named.names
+        return GroupPoller(register, where, names, self._discover, strict=True, lists=False, store_options=options)
 
     def poll(self, listing_seconds: float = math.inf) -> list[Row]:
         """Return a row for each named group, or for every relevant group if none was named.
@@ -251,6 +257,7 @@ class GroupPoller:
             listing_failed=choice.listing_failed,
             unread=unread,
             listed_so_far=self._all.progress,
+            store_options=self._reader.store_options,
         )
         if not choice.can_list and live.members:
             self.omissions.warning = "Groups without a discovered member are not shown. Name them to see them."

@@ -28,11 +28,13 @@ class RowReader:
 
     Args:
         where: The store's address, safe to display.
+        store_options: The options that select this store in a suggested command.
         asks_leaders: Query the leaders that distribute buckets or items for their progress.
     """
 
-    def __init__(self, where: str, *, asks_leaders: bool) -> None:
+    def __init__(self, where: str, store_options: str = "", *, asks_leaders: bool) -> None:
         self.where = where
+        self.store_options = store_options
         self._asks_leaders = asks_leaders
         self._write_times = WriteTimes()
         self._coordinator_failed_at: dict[str, float] = {}
@@ -40,14 +42,15 @@ class RowReader:
     def read(self, snapshot: PollCache, group: str, members: Sequence[Peer]) -> Row:
         """Return a group's row with its members. If the store is unreachable, the row says so."""
         try:
-            row = _with_leaders_clock(self._read_records(snapshot, group), snapshot)
+            row = replace(self._read_records(snapshot, group), store_options=self.store_options)
+            row = _with_leaders_clock(row, snapshot)
             return _with_members(row, members, snapshot) if members else row
         except StoreUnavailable as exc:
             return replace(self.unreachable(group, str(exc), snapshot.now), members=tuple(members))
 
     def unreachable(self, group: str, error: str, now: float) -> Row:
         """Return the row of a group that could not be read."""
-        return Row(LeaseStatus(group, now), now, self.where, store_error=error)
+        return Row(LeaseStatus(group, now), now, self.where, store_error=error, store_options=self.store_options)
 
     def keep(self, rows: Sequence[Row]) -> None:
         """Forget the leases that are not in `rows`. Do nothing during an outage, when rows do not name their shards."""
