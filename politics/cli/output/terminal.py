@@ -84,6 +84,8 @@ UNBREAKABLE = re.compile(
     r")++\s*"
 )
 """Matches a word, or a shell command that users may copy. Linear time, because a service can return megabytes."""
+_COMMAND_START = re.compile(r" *`?politics ")
+_ARGUMENT = re.compile(rf"\s*(?:{_QUOTED}|\S)++\s*")
 
 
 def wrapped(text: Text, console: _Console, indent: int = 0) -> Text:
@@ -93,22 +95,36 @@ def wrapped(text: Text, console: _Console, indent: int = 0) -> Text:
     """
     if not console.is_screen:
         return text
+    return Text("\n" + " " * indent).join(_divided(text, UNBREAKABLE, console.width, indent))
+
+
+def _divided(text: Text, unbreakable: re.Pattern[str], width: int, indent: int) -> list[Text]:
+    """Divide `text` into lines between the matches of `unbreakable`. All but the first leave room for `indent`."""
     ends = []
     used = 0
-    for found in UNBREAKABLE.finditer(text.plain):
-        if used > indent and used + cell_len(found[0].rstrip()) > console.width:
+    for found in unbreakable.finditer(text.plain):
+        if used > indent and used + cell_len(found[0].rstrip()) > width:
             ends.append(found.start())
             used = indent
         used += cell_len(found[0])
     lines = text.divide(ends)
     for line in lines:
         line.rstrip()
-    return Text("\n" + " " * indent).join(lines)
+    return [*lines]
 
 
 def screen_lines(text: Text) -> list[Text]:
     """Split `text` into screen lines. A live display would otherwise crop long lines."""
-    return [*text.wrap(out, out.width, overflow="fold")]
+    lines = text.split(allow_blank=True)
+    return [*Text("\n").join(map(_continued, lines)).wrap(out, out.width, overflow="fold")]
+
+
+def _continued(line: Text) -> Text:
+    """Break a command that is too wide with backslashes. A shell would otherwise run it without its last options."""
+    if not _COMMAND_START.match(line.plain) or line.cell_len <= out.width:
+        return line
+    parts = _divided(line, _ARGUMENT, out.width - len(" \\"), CONTINUATION_INDENT)
+    return Text(" \\\n" + " " * CONTINUATION_INDENT).join(parts)
 
 
 def column_widths(rows: Sequence[Sequence[str]]) -> list[int]:
