@@ -50,6 +50,12 @@ def test_resume_leaves_the_other_store_paused(deployments, options):
     assert production.group.status().paused
 
 
+def test_store_of_the_environment_is_not_repeated(deployments):
+    _, production = deployments
+    production.group.pause()
+    assert production.suggested() == [["resume", "shop/bill"]]
+
+
 def test_repair_runs_only_the_job_that_failed(deployments):
     staging, production = deployments
     politics("trigger", "shop/bill", "--store", staging.store)
