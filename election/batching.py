@@ -1,4 +1,4 @@
-"""Sends a swap in one batch with the swaps of other threads.
+"""Lets a swap share one batch with the swaps of other threads.
 
 A batch can fail because of any swap in it, such as one whose row is locked. So a swap joins one only if its caller
 handles `BatchFailed`, by finding out what has happened and trying again alone. No swap is ever resent.

@@ -44,7 +44,7 @@ cron fires a second early or the day has 23 hours. For the same reason, the peri
 LATE_RUN_FRACTION = 1 / 3
 """An on-time run is skipped only if the last run was due less than this fraction of `--once-per` ago.
 
-For example, if a daily 03:00 job is run by hand at noon instead, it still runs at 03:00 the next day."""
+For example, if a missed daily 03:00 job is run by hand at noon, it still runs at 03:00 the next day."""
 
 ON_TIME_TOLERANCE = 0.01
 """Fraction of `--once-per` by which an on-time run may deviate: about 15 minutes for a daily job."""

@@ -1,6 +1,6 @@
 """Tells apart the processes of `multiprocessing` and its forks: pool workers, managers and single processes.
 
-It also sees the workers of executors and joblib, and any that a fork server has started. It imports none of them.
+It also sees the workers of executors and joblib, and a fork server's children. It imports none of them.
 """
 
 import sys
