@@ -6,7 +6,7 @@ from election import look
 from election.clock import SystemClock
 from election.testing import FaultyStore
 from politics import Group
-from tests.released import PREVIOUS, run_released
+from tests.released import PREVIOUS, run_released, written_since
 from tests.support.leaders import beat, service
 from tests.support.samples import load_sample
 from tests.support.waiting import STEADY_TTL, until
@@ -24,9 +24,10 @@ print(*(problem.reason for problem in Group(name, store=register).status().probl
 """
 
 
+@written_since("2.1.0")
 @pytest.mark.parametrize(("name", "kind"), [("catalog", service), ("shop.beat", beat)])
-def test_fifth_crash_is_reported_by_both_releases(tmp_path, name, kind):
-    register = load_sample(FaultyStore(SystemClock()), "2.1.0", "leader_crashes")
+def test_fifth_crash_is_reported_by_both_releases(tmp_path, release, name, kind):
+    register = load_sample(FaultyStore(SystemClock()), release, "leader_crashes")
     stored = look(register, name)
     with kind(name, store=register, lease_ttl=STEADY_TTL, announce=False):
         until(lambda: look(register, name).fence > stored.fence)

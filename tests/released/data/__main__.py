@@ -9,9 +9,10 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections import ChainMap
 from pathlib import Path
 
-from tests.released import RELEASED, unpack
+from tests.released import RELEASED, releases_from, unpack
 
 DATA = Path(__file__).parent
 INHERITED = {release: RELEASED[1:position] for position, release in enumerate(RELEASED)}
@@ -22,6 +23,23 @@ MOVED_HELPERS = {
     "tests.waiting": "tests.support.waiting",
 }
 """Test modules that an inherited `write.py` imports, and where later releases have them."""
+MOVED_MODULES = {
+    "2.1.0": {
+        "discovery.board": "discovery.store_announcements",
+        "politics.runtime.metadata": "politics.runtime.run.metadata",
+    },
+}
+"""The internal modules that an inherited `write.py` imports, by the release that has moved them."""
+
+
+def inherited_script(author: str, release: str) -> str:
+    """Return the `write.py` of an earlier release, with the imports that `release` needs."""
+    script = (DATA / author / "write.py").read_text()
+    moves = [moved for first, moved in MOVED_MODULES.items() if release in releases_from(first)]
+    for old, new in ChainMap(MOVED_HELPERS, *moves).items():
+        script = script.replace(old, new)
+    return script
+
 
 if __name__ == "__main__":
     for release in sys.argv[1:] or RELEASED:
@@ -30,10 +48,8 @@ if __name__ == "__main__":
             folder = Path(place, "data")
             folder.mkdir()
             env = os.environ | {"PYTHONPATH": str(packages), "POLITICS_INTERFACES": "127.0.0.1"}
-            for author in (*INHERITED[release], release):
-                script = (DATA / author / "write.py").read_text()
-                for old, new in MOVED_HELPERS.items() if author != release else ():
-                    script = script.replace(old, new)
+            scripts = [inherited_script(author, release) for author in INHERITED[release]]
+            for script in (*scripts, (DATA / release / "write.py").read_text()):
                 (folder / "write.py").write_text(script)
                 subprocess.run([sys.executable, "write.py"], cwd=folder, env=env, check=True)
             shutil.rmtree(folder / "__pycache__", ignore_errors=True)
