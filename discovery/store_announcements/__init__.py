@@ -30,7 +30,6 @@ store's change notifications.
 import atexit
 import json
 import os
-import random
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -46,6 +45,7 @@ from election.record import MAX_CELL_BYTES
 from election.register import Hints, Register
 from election.retries import retry_forever
 from election.runtime.greenlets import join_thread
+from election.runtime.randomness import own_random
 
 __all__ = ["Board", "BoardParticipant", "Notices", "Properties", "join"]
 
@@ -127,7 +127,7 @@ class Board:
         self._unconfirmed: Notices = {}  # the undelivered announcements of unconfirmed processes, as of the last poll
         self._writer = BoardWriter(period)
         self._reader = BoardReader(self._writer)
-        self._due = uptime() + random.uniform(0, LAZY_START_HEARTBEATS * period)  # of our next heartbeat
+        self._due = uptime() + own_random.uniform(0, LAZY_START_HEARTBEATS * period)  # of our next heartbeat
         self._last_failure = uptime()
         self._warned = False  # whether the current outage has been logged
         self._hints: Hints | None = None  # the roster's change notifications, once a participant wants haste

@@ -1,7 +1,8 @@
 """The order in which an acquisition tries a semaphore's permits."""
 
-import random
 from collections.abc import Callable, Iterator, Sequence
+
+from election.runtime.randomness import own_random
 
 
 def permits_to_try(leases: Sequence[str], is_ours: Callable[[str], bool]) -> Iterator[str]:
@@ -12,7 +13,7 @@ def permits_to_try(leases: Sequence[str], is_ours: Callable[[str], bool]) -> Ite
     remaining = list(leases)
     ours = []
     while remaining:
-        index = random.randrange(len(remaining))
+        index = own_random.randrange(len(remaining))
         lease = remaining[index]
         remaining[index] = remaining[-1]
         remaining.pop()

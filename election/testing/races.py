@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import random
 import signal
 import threading
 import time
@@ -11,10 +10,11 @@ import traceback
 import uuid
 from collections.abc import Callable, Iterator
 
-from tenacity import Retrying, retry_if_exception, retry_if_not_result, stop_after_delay, wait_random
+from tenacity import Retrying, retry_if_exception, retry_if_not_result, stop_after_delay
 
 from election.errors import StoreUnavailable
 from election.register import Cell, Register
+from election.runtime.randomness import own_random
 
 PATIENCE_SECONDS = 30
 POLL_SECONDS = 0.004
@@ -26,7 +26,7 @@ def wait_until(condition: Callable[[], object], problem: str, seconds: float = P
     retrying = Retrying(
         retry=retry_if_exception(_is_transient) | retry_if_not_result(bool),
         stop=stop_after_delay(seconds),
-        wait=wait_random(0, POLL_SECONDS),
+        wait=lambda _: own_random.uniform(0, POLL_SECONDS),
         retry_error_callback=lambda state: state.outcome and state.outcome.result(),
     )
     assert retrying(condition), problem
@@ -166,7 +166,7 @@ def overtake_paused_writer(register: Register, name: str, pauses: int) -> None:
             if time.monotonic() > enough_at:  # on a distant store, all the pauses would take minutes
                 break
             wait_for_write_by(child)
-            time.sleep(random.uniform(0, update_seconds))
+            time.sleep(own_random.uniform(0, update_seconds))
             with child.paused(MIN_PAUSE_SECONDS + 3 * update_seconds), contextlib.suppress(StoreUnavailable):
                 if not overtaker.increment():  # the child's write was still in flight
                     overtaker.increment()

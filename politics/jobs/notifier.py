@@ -1,11 +1,11 @@
 """Wait until a queue may have changed. One listener thread serves all waiting threads."""
 
-import random
 import threading
 
 from election.clock import SystemClock
 from election.errors import StoreUnavailable, StoreUnusable
 from election.retries import backoff
+from election.runtime.randomness import own_random
 from politics.jobs.databases.database import Database
 from politics.runtime.loggers import guarded_logger
 
@@ -61,7 +61,7 @@ class ChangeNotifier:
                 log.debug("cannot listen for new jobs: %s", error)
             failures += 1
             self._broadcast(listening=False)
-            clock.wait(self._stop, backoff(failures, random.random(), first=0.1, longest=5.0))
+            clock.wait(self._stop, backoff(failures, own_random.random(), first=0.1, longest=5.0))
 
     def _broadcast(self, listening: bool) -> None:
         with self._changed:

@@ -2,7 +2,6 @@
 
 import _socket
 import contextlib
-import random
 import socket
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -13,6 +12,7 @@ from election.errors import StoreUnavailable
 from election.retries import backoff
 from election.runtime.forks import ProcessLocal, fork_detector
 from election.runtime.loggers import guarded_logger
+from election.runtime.randomness import own_random
 
 FIRST_RETRY_SECONDS = 0.1
 """The longest reconnect delay after the first failure."""
@@ -198,7 +198,7 @@ class _ListenerThread:
             # 3. Back off before reconnecting.
             stable = live_since is not None and clock.now() - live_since >= STABLE_SECONDS
             failures = 1 if stable else failures + 1
-            delay = backoff(failures, random.random(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
+            delay = backoff(failures, own_random.random(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
             clock.wait(self.stop, delay)
 
     def _subscribe(self, stream: HintStream) -> Iterable[Collection[str] | None]:

@@ -4,13 +4,13 @@ redis-py's `Sentinel` sticks to the first Sentinel that responds, which may be c
 """
 
 import functools
-import random
 from collections.abc import Sequence
 from typing import Any
 
 from redis import exceptions
 
 from election.errors import StoreUnavailable
+from election.runtime.randomness import own_random
 from election.stores.connections.failed_logins import connect_unless_refused
 from election.stores.redis.connection import (
     DEFAULT_USER,
@@ -51,7 +51,7 @@ class Sentinels:
         """
         errors: dict[Address, StoreUnavailable] = {}
         # The order is random, so that a Sentinel with stale information is not asked first every time.
-        for sentinel in random.sample(self._addresses, len(self._addresses)):
+        for sentinel in own_random.sample(self._addresses, len(self._addresses)):
             ask = functools.partial(self._ask, sentinel, settings)
             server = f"{format_address(*sentinel)}/{self._name}"
             try:

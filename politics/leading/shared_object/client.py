@@ -2,7 +2,6 @@
 
 import contextlib
 import math
-import random
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -15,6 +14,7 @@ from election import LeasePolicy
 from election.clock import SystemClock
 from election.retries import LogThrottle, backoff
 from election.runtime.forks import fork_detector
+from election.runtime.randomness import own_random
 from politics.runtime.loggers import guarded_logger
 
 log = guarded_logger("politics")
@@ -141,7 +141,9 @@ class SharedClient:
         """Return the server to connect to, backing off if it has failed before. Return None after `close`."""
         with self._changed:
             if failures:
-                pause = backoff(failures, random.random(), first=self._policy.poll, longest=self._policy.renew_every)
+                pause = backoff(
+                    failures, own_random.random(), first=self._policy.poll, longest=self._policy.renew_every
+                )
                 self._changed.wait_for(lambda: self._failure or self._location != tried, pause)
             self._changed.wait_for(lambda: self._failure or self._location)
             return None if self._failure else self._location

@@ -1,12 +1,12 @@
 """`retry_forever`: backoff, failure reporting and stopping."""
 
-import random
 import threading
 
 import pytest
 
 from discovery.errors import ConnectionLost
 from election.retries import retry_forever
+from election.runtime.randomness import own_random
 from election.testing import FakeClock
 
 OUTAGE = 60.0
@@ -32,7 +32,7 @@ def attempt_times() -> list[float]:
 
 
 def test_retries_of_a_hundred_clients_are_spread_out() -> None:
-    random.seed(8)
+    own_random.seed(8)
     fleet = [attempt_times() for _ in range(100)]
     back = sorted(tried[-1] for tried in fleet)
     assert back[0] >= OUTAGE
@@ -42,7 +42,7 @@ def test_retries_of_a_hundred_clients_are_spread_out() -> None:
 
 
 def test_first_retries_are_quick() -> None:
-    random.seed(8)
+    own_random.seed(8)
     assert all(sum(at < 1.0 for at in attempt_times()) >= 3 for _ in range(100))
 
 

@@ -13,6 +13,7 @@ from discovery.beacon.cache import TICKS_PER_PERIOD
 from discovery.beacon.engine import Engine, LocalAnnouncement
 from discovery.beacon.format import goodbye, instance, pack, parse, peek_name, txt_header, with_period
 from discovery.beacon.timing import LARGE_NETWORK_ANNOUNCEMENTS, MAX_REPLY_DELAY_SECONDS, next_heartbeat_seconds
+from election.runtime.randomness import own_random
 
 NAME = "ring-0123456789abcdef"
 GOODBYE = goodbye(NAME)
@@ -441,7 +442,7 @@ def test_new_devices_take_the_instance_numbers_of_withdrawn_ones_first() -> None
 def test_new_device_skips_the_instance_number_of_a_renamed_one() -> None:
     network = Network()
     network.add("renamed")
-    with patch("random.randint", return_value=3):
+    with patch.object(own_random, "randint", return_value=3):
         network.engine.rename(network.engine.local["renamed"].key)
     for name in "ab":
         network.add(name)
