@@ -1,10 +1,12 @@
 """`PauseLog`: says in the log when an operator has paused or resumed a job."""
 
-import shlex
 from collections.abc import Mapping
 from typing import Any
 
 from election.record import PAUSED, Record, State
+from election.register import Register
+from election.stores.descriptions import store_options_of
+from election.values.commands import suggest
 from politics.runtime.loggers import guarded_logger
 
 log = guarded_logger("politics")
@@ -13,16 +15,17 @@ log = guarded_logger("politics")
 class PauseLog:
     """Logs each pause and each resume of one lease once. Not thread-safe."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, store: Register) -> None:
         self._name = name
+        self._store = store
         self._paused = False
 
     def report(self, orders: Mapping[str, Any]) -> None:
         """Log what has changed in the orders that a leader has read."""
         paused = bool(orders.get(PAUSED))
         if paused and not self._paused:
-            message = "%s: paused by an operator; scheduled runs are skipped until `politics resume %s`"
-            log.info(message, self._name, shlex.quote(self._name))
+            resume = suggest("resume", self._name, where=store_options_of(self._store))
+            log.info("%s: paused by an operator; scheduled runs are skipped until `%s`", self._name, resume)
         elif self._paused and not paused:
             log.info("%s: resumed by an operator", self._name)
         self._paused = paused

@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import io
 import json
+import shlex
 import threading
 from dataclasses import replace
 from pathlib import Path
@@ -315,7 +316,7 @@ def test_doctor_reports_corrupt_records(tmp_path: Path) -> None:
         assert done.status == 1
         (found,) = (item for item in json.loads(done.out) if item["subject"] == "records")
         assert found["level"] == "danger"
-        assert found["remedy"] == "politics forget GROUP"
+        assert shlex.split(found["remedy"]) == ["politics", "forget", "GROUP", "--store", store_url]
         assert all(group in found["text"] for group in UNREADABLE)
         assert "fine" not in found["text"]
 

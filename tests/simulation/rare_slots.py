@@ -255,9 +255,11 @@ def merges_across_a_loss(self: SlotAgenda, view: View, me: str) -> None:
         _learn(self, view, me)
 
 
-def accepts_an_early_trigger(group: str, record: Record, commands: control.Commands, *, scheduled: bool) -> None:
+def accepts_an_early_trigger(
+    group: str, record: Record, commands: control.Commands, where: str, *, scheduled: bool
+) -> None:
     if "slot" not in record.note:
-        _check_recipient(group, record, commands, scheduled=scheduled)
+        _check_recipient(group, record, commands, where, scheduled=scheduled)
 
 
 def breakage(

@@ -5,10 +5,10 @@ Nagios, Icinga and Checkmk use a plugin's exit code as its status, and display t
 
 import enum
 import re
-import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 
+from election.values.commands import suggest
 from politics.health.each import is_failure_excused, is_manual
 from politics.health.recent_run import Recency, ran_since, shards_are_running
 from politics.health.verdict import Problem, Reason, Severity, worst_first, worst_level
@@ -135,9 +135,7 @@ def _replace_unprintable_names(text: str, row: Row) -> str:
     """
     if not any("|" in found["name"] for found in _COMMAND_WITH_QUOTED_NAME.finditer(text)):
         return text
-    status_command = "politics status"
-    if row.scheduler and "|" not in row.scheduler:
-        status_command += f" {shlex.quote(row.scheduler)}"
+    status_command = suggest("status", "" if "|" in row.scheduler else row.scheduler, where=row.store_options)
     text = _COMMAND_WITH_QUOTED_NAME.sub(r"\g<command> NAME", text)
     return _join_sentences(text, f"This check cannot print the exact NAME, but `{status_command}` shows it.")
 

@@ -1,11 +1,12 @@
-"""A command that `politics status` suggests acts on the store that it has shown, whatever `$POLITICS_STORE` says."""
+"""A suggested command acts on the store that the message is about, whatever `$POLITICS_STORE` says."""
 
+import logging
 import re
 import shlex
 
 import pytest
 
-from politics import Group, Scheduler
+from politics import FeedIncomplete, Group, Scheduler, feed, items
 from tests.support.commands import politics
 from tests.support.waiting import until
 
@@ -71,3 +72,36 @@ def test_forget_retires_the_scheduler_that_has_stopped(deployments):
     assert politics(*forget, "--yes").status == 0
     assert staging.group.status().leases[0].retired
     assert not production.group.status().leases[0].retired
+
+
+def paste(text):
+    """Run each command in backticks, and return the results."""
+    return [politics(*shlex.split(command)) for command in re.findall(r"`politics ([^`]+)`", text)]
+
+
+def test_logged_resume_works_in_another_shell(deployments, caplog, monkeypatch):
+    _, production = deployments
+    with caplog.at_level(logging.INFO, "politics"):
+        production.group.pause()
+        [line] = until(lambda: [line for line in caplog.messages if "paused by an operator" in line])
+    monkeypatch.delenv("POLITICS_STORE")
+    paste(line)
+    assert not production.group.status().paused
+
+
+@pytest.mark.parametrize("name", ["-orders", "Bob's $orders"])
+def test_commands_of_an_incomplete_feed_work_in_another_directory(tmp_path, monkeypatch, name):
+    def process_all():
+        with feed(name, ["letter"], attempts=1, store="sqlite:///leases.db") as batch:
+            work = items(batch)
+            for _ in work:
+                with work:
+                    raise ValueError("no address")
+
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(FeedIncomplete) as raised:
+        process_all()
+    monkeypatch.chdir("/")
+    listed, retried = paste(str(raised.value))
+    assert "no address" in listed.out
+    assert retried.status == 0

@@ -78,7 +78,7 @@ def test_lock_cannot_be_paused_but_an_old_pause_can_be_cleared() -> None:
     with contextlib.closing(open_register(next(_stores))) as register:
         with Candidate(register, "report").campaign():
             pass
-        with pytest.raises(CommandRejected, match=r"'report' is a lock.* politics lock report --store URL -- sleep 1d"):
+        with pytest.raises(CommandRejected, match=r"'report' is a lock.* lock report --store memory:.* -- sleep 1d"):
             send_commands(register, "report", {PAUSED: True})
         assert send_commands(register, "report", {PAUSED: None}) == {}
 
