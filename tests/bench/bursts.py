@@ -23,7 +23,9 @@ from election import open_register
 from election.register import Swap
 from election.stores.redis.register import RedisRegister
 from politics import Scheduler
-from politics.worker.history.runs import DONE, MAX_RUNS, encode_runs, history_key
+from politics.worker.history.cell import encode_runs, history_key
+from politics.worker.history.retention import MAX_RUNS
+from politics.worker.history.runs import DONE
 from politics.worker.history.writer import local_run
 from tests.bench import sized
 from tests.bench.election import Row, free

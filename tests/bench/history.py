@@ -8,7 +8,9 @@ from collections.abc import Iterator
 
 from election import open_register
 from politics import Term, TokenWorker
-from politics.worker.history.runs import DONE, MAX_RUNS, history_key
+from politics.worker.history.cell import history_key
+from politics.worker.history.retention import MAX_RUNS
+from politics.worker.history.runs import DONE
 from politics.worker.history.writer import HistoryWriter, local_run
 from tests.bench import sized
 from tests.bench.election import Row, free, interleaved, memcached

@@ -13,7 +13,7 @@ from election.stores.quorum import QuorumRegister
 from election.stores.quorum.cells import Snapshot
 from politics.ops.doctor import checks
 from politics.worker.cron.job_list import JobListWriter, has_overflowed, overflow_key, read_job_list
-from politics.worker.history.runs import history_key
+from politics.worker.history.cell import history_key
 from tests.support.commands import politics
 from tests.support.harness import SLACK, MakeStage
 from tests.support.overview import leave_locks

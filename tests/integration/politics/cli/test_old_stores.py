@@ -14,7 +14,7 @@ from election.stores.sqlite.register import SQLiteRegister
 from politics import Scheduler, TokenWorker
 from politics.cli.old_locks import OldLocks
 from politics.ops.doctor.probe import unreadable
-from politics.worker.history.runs import history_key
+from politics.worker.history.cell import history_key
 from tests.support.commands import politics
 from tests.support.old_stores import age_store
 from tests.support.terminal import terminal

@@ -17,7 +17,7 @@ from election.register import Swap
 from politics import Lock, Scheduler, ShardWorker, run_history
 from politics.worker.cron.job_list import list_key, overflow_key
 from politics.worker.cron.scheduler_jobs import scheduler_jobs
-from politics.worker.history.runs import history_key
+from politics.worker.history.cell import history_key
 from tests.support.commands import politics
 from tests.support.registers import client, with_prefix, with_timeout
 from tests.support.servers.memcached import Memcached

@@ -4,7 +4,7 @@ import pytest
 
 from election import Lock
 from politics import Scheduler
-from politics.cli.history import _runs_of
+from politics.cli.history import _histories_of
 
 
 @pytest.mark.parametrize("name", ["shop", "shop/report"])
@@ -21,6 +21,5 @@ def test_history_includes_removed_entries(fake_clock, fake_store, name):
         fake_clock.advance(35)
         del rows[7]
         fake_clock.advance(120)
-    runs = _runs_of(fake_store.link(), name)
+    runs = [run for history in _histories_of(fake_store.link(), name).values() for run in history.runs]
     assert {run.group for run in runs if run.outcome == "failed"} == {"shop/report/7"}
-    assert runs == sorted(set(runs), key=runs.index) == sorted(runs, key=lambda run: run.started, reverse=True)
