@@ -117,43 +117,34 @@ def yields_to_restored_record(lease: Any, found: Any, now: float) -> Any:
 _step, _term = election.candidate, election.term
 
 
-def breakage(
-    what: str, within: int, *patches: tuple[Any, str, Any], kinds: Sequence[str] = RESTORE_FAULTS, first: int = 0
-) -> Breakage:
-    return Breakage("12", what, within, patches, tuple(kinds), first, BackupWorld)
+def breakage(what: str, *patches: tuple[Any, str, Any], kinds: Sequence[str] = RESTORE_FAULTS) -> Breakage:
+    return Breakage("12", what, patches, tuple(kinds), BackupWorld)
 
 
 CAUGHT = (
-    breakage(
-        "a record from another generation is trusted", 20_000, (Record, "found_in", trusts_any_generation), first=2
-    ),
-    breakage("the wait continues across generations", 100_000, (View, "see", wait_ignores_generation), first=8),
+    breakage("a record from another generation is trusted", (Record, "found_in", trusts_any_generation)),
+    breakage("the wait continues across generations", (View, "see", wait_ignores_generation)),
     Breakage(
         "12",
         "a version from an earlier generation is accepted",
-        100_000,
         ((World, "comparable", lambda self, then, now: True),),
         kinds=("resign", "stop"),
         world=ReusedVersionWorld,
         seconds=SHORT_SECONDS,
     ),
-    breakage("the store rolls back without a new generation", 50_000, (Store, "restore", same_generation), first=5),
+    breakage("the store rolls back without a new generation", (Store, "restore", same_generation)),
     breakage(
         "the store reports no data loss for longer than its generation has existed",
-        20_000,
         (Store, "restore", keeps_uptime_after_rollback),
         kinds=("restore", "flush", "pause", "cut"),
-        first=7,
     ),
     breakage(
         "a holder yields to a record from another generation",
-        20_000,
         (_term, "reconcile", yields_to_restored_record),
-        first=2,
     ),
 )
 NEVER_CAUGHT = (
     # Not needed for safety: no other candidate may take the lease before this one's deadline, which counts from before
     # it sent the takeover. The rule is kept so that leadership never rests on restored data.
-    breakage("a candidate adopts its own restored takeover", 0, (_step, "next_step", foreign_takeover_is_adopted)),
+    breakage("a candidate adopts its own restored takeover", (_step, "next_step", foreign_takeover_is_adopted)),
 )

@@ -112,27 +112,24 @@ def counts_from_last_send(self: Candidate, lease: Lease, *rest: Any) -> LeaseTer
     return _start_term(self, replace(lease, sent=sent), *rest)
 
 
-def breakage(rule: str, what: str, *patches: Patch, first: int = 0) -> Breakage:
-    return Breakage(rule, what, 500_000, patches, CROWD_FAULTS, first, CrowdWorld, 20.0)
+def breakage(rule: str, what: str, *patches: Patch) -> Breakage:
+    return Breakage(rule, what, patches, CROWD_FAULTS, CrowdWorld, 20.0)
 
 
 CAUGHT = (
     # This violates the store's contract, but gives no second leader, because a swap names the version that was read.
-    breakage("15", "a read joins one in flight", joins_request_in_flight("_read_together"), first=4),
-    breakage("15", "`remembers` joins a call in flight", joins_request_in_flight("_remembers_together"), first=3),
-    breakage("15", "a fingerprint joins a call in flight", joins_request_in_flight("_ask_each_once"), first=15),
-    breakage("15", "the swap of a failed batch is resent", (election.cell, "swap_in_batch", resends), first=1),
+    breakage("15", "a read joins one in flight", joins_request_in_flight("_read_together")),
+    breakage("15", "`remembers` joins a call in flight", joins_request_in_flight("_remembers_together")),
+    breakage("15", "a fingerprint joins a call in flight", joins_request_in_flight("_ask_each_once")),
+    breakage("15", "the swap of a failed batch is resent", (election.cell, "swap_in_batch", resends)),
     breakage("15", "`proclaim` ignores a failed batch", (election.term, "repeat_if_batch_fails", ignores_failure)),
     breakage(
         "15",
         "a reader has no second try",
         (election.locks.candidates, "repeat_if_batch_fails", never_repeats),
-        first=7,
     ),
-    breakage(
-        "15", "a reader counts a join whose batch has failed", (SharedCell, "swap", unconfirmed_join_counts), first=17
-    ),
-    breakage("16", "a release is simply repeated", (LeaseTerm, "_settle_release", repeats_release), first=9),
+    breakage("15", "a reader counts a join whose batch has failed", (SharedCell, "swap", unconfirmed_join_counts)),
+    breakage("16", "a release is simply repeated", (LeaseTerm, "_settle_release", repeats_release)),
     breakage("16", "a release has no second try", (LeaseTerm, "_settle_release", lambda *_: None)),
     breakage("16", "a second release drops the term's orders", (LeaseTerm, "_settle_release", drops_orders)),
     breakage(
@@ -148,7 +145,6 @@ CAUGHT = (
         "a takeover counts from its second send",
         (LeaseCell, "swap", notes_when_sent),
         (Candidate, "_start_term", counts_from_last_send),
-        first=11,
     ),
 )
 NEVER_CAUGHT = (

@@ -73,39 +73,33 @@ def skips_overruns(tick: Tick, work: str, rules: TickPolicy, started_at: int, wa
     return _ended(tick, work, replace(rules, on_overrun="skip"), started_at, wall)
 
 
-def entry_breakage(what: str, kinds: tuple[str, ...], *patches: tuple[Any, str, Any], first: int = 0) -> Breakage:
-    return Breakage("entries", what, 100_000, patches, kinds, first, EntryWorld, WORLD_SECONDS)
+def entry_breakage(what: str, kinds: tuple[str, ...], *patches: tuple[Any, str, Any]) -> Breakage:
+    return Breakage("entries", what, patches, kinds, EntryWorld, WORLD_SECONDS)
 
 
 CAUGHT = (
     entry_breakage("an edit applies to the past", EDITS, (Timeline, "after", last_version_has_no_beginning)),
-    entry_breakage(
-        "an edit drops waiting ticks", OUTAGES, (Timeline, "account_for_edits", accounts_for_waiting_ticks), first=3
-    ),
+    entry_breakage("an edit drops waiting ticks", OUTAGES, (Timeline, "account_for_edits", accounts_for_waiting_ticks)),
     entry_breakage(
         "the record does not say when an edit began",
         LATER_DOWNTIMES,
         (Timeline, "account_for_edits", lambda _timeline, known: known),
-        first=10,
     ),
-    entry_breakage("only the last edit counts", OUTAGES, (Versions, "after_learning", keeps_two_versions), first=1),
+    entry_breakage("only the last edit counts", OUTAGES, (Versions, "after_learning", keeps_two_versions)),
     entry_breakage(
         "versions are forgotten while their ticks wait",
         OUTAGES,
         (Versions, "after_reading", forgets_on_agreement),
-        first=3,
     ),
     entry_breakage(
         "versions are never forgotten",
         LOST_SOURCES,
         (Versions, "after_reading", lambda versions, _known, **_: versions),
-        first=1,
     ),
     entry_breakage(
         "an outdated process does not stand by",
         LOST_SOURCES,
         (Versions, "is_disputed", lambda *_, **__: False),
-        first=1,
     ),
     entry_breakage(
         "a process ignores which version the record has",
@@ -122,19 +116,16 @@ CAUGHT = (
         "an entry that returns begins with its last edit",
         RETURNS,
         (Versions, "after_removal", returns_with_the_last_version),
-        first=5,
     ),
     entry_breakage(
         "an edit from before a removal brings the entry back",
         ISOLATIONS,
         (Versions, "after_removal", lambda versions, _removed_ms: _after_removal(versions, 0)),
-        first=1,
     ),
     entry_breakage(
         "a removal is mistaken for `politics forget`",
         LOST_SOURCES,
         (EntryWatch, "_is_forgotten_in_use", ignores_the_time_of_removal),
-        first=11,
     ),
-    entry_breakage('on_overrun="catch_up" skips ticks', EDITS, (ticks, "ended", skips_overruns), first=1),
+    entry_breakage('on_overrun="catch_up" skips ticks', EDITS, (ticks, "ended", skips_overruns)),
 )

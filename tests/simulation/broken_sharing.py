@@ -74,15 +74,13 @@ def report_results_of_any_round(self: Consumer) -> tuple[ItemTerm | None, Connec
 def sharing_breakage(
     rule: int,
     what: str,
-    within: int,
     *patches: tuple[Any, str, Any],
-    first: int = 0,
     kinds: Sequence[str] = NETWORK_FAULTS,
     seconds: float = LONG_SECONDS,
     world: type[SharingWorld] = SharingWorld,
 ) -> Breakage:
     """Return a breakage that a `SharingWorld` detects."""
-    return Breakage(f"sharing {rule}", what, within, patches, tuple(kinds), first, world, seconds)
+    return Breakage(f"sharing {rule}", what, patches, tuple(kinds), world, seconds)
 
 
 PAIR_CUT_FAULTS = ("cut pair", "cut pair", "cut")
@@ -94,59 +92,45 @@ CAUGHT = (
     sharing_breakage(
         4,
         "a new leader immediately assigns in-doubt items",
-        20_000,
         (AssignmentTable, "__init__", nothing_in_doubt),
-        first=7,
     ),
     sharing_breakage(
         2,
         "a coordinator renews sessions after its lease has ended",
-        20_000,
         (Coordinator, "renew", renew_without_a_lease),
-        first=32,
         kinds=PAIR_CUT_FAULTS,
         seconds=SHORT_SECONDS,
     ),
     sharing_breakage(
         1,
         "a consumer times its session from the response",
-        20_000,
         (SessionLease, "extend", extend_from_response_time),
         (politics.sharing.item_term, "SESSION_LEASES", 1.0),  # so that a response can be late enough
-        first=2,
         kinds=DELAY_FAULTS,
         seconds=30.0,
     ),
     sharing_breakage(
-        6, "a connection that breaks ends its session", 20_000, (SessionStream, "cancel", leave_on_any_disconnect)
+        6, "a connection that breaks ends its session", (SessionStream, "cancel", leave_on_any_disconnect)
     ),
-    sharing_breakage(
-        3, "an item is assigned before it is recorded", 20_000, (Coordinator, "_record", skip_recording), first=19
-    ),
+    sharing_breakage(3, "an item is assigned before it is recorded", (Coordinator, "_record", skip_recording)),
     sharing_breakage(
         4,
         "items in a lost record count as never assigned",
-        20_000,
         (ItemAgenda, "_with_items", ignore_lost_record),
-        first=34,
         kinds=DATA_LOSS_FAULTS,
         seconds=SHORT_SECONDS,
     ),
     sharing_breakage(
         5,
         "the leader's own items outlive its lease",
-        20_000,
         (LocalConnection, "__init__", outlives_its_lease),
-        first=3,
         kinds=PAIR_CUT_FAULTS,
         seconds=SHORT_SECONDS,
     ),
     sharing_breakage(
         7,
         "the results of one slot count in the next",
-        20_000,
         (Consumer, "_next_local_item", report_results_of_any_round),
-        first=37,
         kinds=("isolate",),
         seconds=30.0,
         world=BatchWorld,
@@ -154,9 +138,7 @@ CAUGHT = (
     sharing_breakage(
         7,
         "a request from an earlier session is accepted in a later one",
-        10_000,
         (Coordinator, "_check_session", accept_any_session),
-        first=117,
         kinds=("isolate",),
         world=BatchWorld,
     ),
@@ -168,7 +150,6 @@ NEVER_CAUGHT = (
     sharing_breakage(
         6,
         "a consumer ends a session that it never confirmed",
-        0,
         (SessionStream, "cancel", leave_unconfirmed_session),
         kinds=RESET_FAULTS,
     ),

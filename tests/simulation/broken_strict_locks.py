@@ -89,8 +89,8 @@ def counts_from_the_request(self: ViewMemory, name: str, policy: LeasePolicy, vi
     _remember(self, name, policy, replace(view, since=view.since - TTL / 2), won=won)
 
 
-def breakage(rule: str, what: str, *patches: Patch, first: int = 0, kinds: tuple[str, ...] = STRICT_FAULTS) -> Breakage:
-    return Breakage(rule, what, 300_000, patches, kinds, first, StrictWorld, 2 * SHORT_SECONDS)
+def breakage(rule: str, what: str, *patches: Patch, kinds: tuple[str, ...] = STRICT_FAULTS) -> Breakage:
+    return Breakage(rule, what, patches, kinds, StrictWorld, 2 * SHORT_SECONDS)
 
 
 HOLDER_FAULTS = ("cut", "pause")
@@ -103,28 +103,24 @@ CAUGHT = (
         "a held record is opened after 0.6 of a lease",
         *shortens_wait(0.6, lambda record: record.state is State.HELD),
         kinds=HOLDER_FAULTS,
-        first=8,
     ),
     breakage(
         "18",
         "the readers' record is opened once they seem dead",
         *shortens_wait(0.4, sharers),
         kinds=HOLDER_FAULTS,
-        first=17,
     ),
     breakage(
         "18",
         "a vacant record is opened immediately",
         *shortens_wait(0.0, lambda record: record.state is State.VACANT and not record.foreign),
         kinds=LOSS_FAULTS,
-        first=3,
     ),
     breakage(
         "18",
         "a restored record is opened immediately",
         *shortens_wait(0.0, lambda record: record.foreign),
         kinds=ROLLBACK_FAULTS,
-        first=2,
     ),
     breakage(
         "18", "the thread opens whatever it finds after its sleep", (election.candidate, "may_open", trusts_the_sleep)
@@ -135,7 +131,6 @@ CAUGHT = (
         (election.candidate, "may_open", opens_empty_cell),
         (LeaseCell, "generation", opened_cell_names_the_generation),
         kinds=LOSS_FAULTS,
-        first=40,
     ),
     breakage(
         "18",
@@ -148,20 +143,17 @@ CAUGHT = (
         "memory",
         "processes with different clocks share it",
         (StrictWorld, "memory_of_new_process", one_memory_for_all),
-        first=3,
     ),
     breakage(
         "memory",
         "the earlier time counts although the record has changed",
         (View, "with_earlier_sighting", earlier_time_of_any_record),
-        first=9,
     ),
     breakage(
         "memory",
         "the earlier time counts although the generation has changed",
         (View, "with_earlier_sighting", earlier_time_of_any_generation),
         kinds=ROLLBACK_FAULTS,
-        first=52,
     ),
     breakage(
         "memory",
@@ -174,6 +166,5 @@ CAUGHT = (
         "a wait counts from before the record was received",
         (ViewMemory, "remember", counts_from_the_request),
         kinds=HOLDER_FAULTS,
-        first=12,
     ),
 )

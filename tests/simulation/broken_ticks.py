@@ -104,119 +104,90 @@ DATA_LOSS_FAULTS = ("flush", "restart", "kill", "kill", "stop", "pause", "clock"
 
 def tick_breakage(
     what: str,
-    within: int,
     *patches: tuple[Any, str, Any],
     rule: str = "ticks",
-    first: int = 0,
     kinds: tuple[str, ...] = TICK_FAULTS,
     seconds: float = LONG_SECONDS,
     world: type[TickWorld] = TickWorld,
 ) -> Breakage:
-    return Breakage(rule, what, within, patches, kinds, first, world, seconds)
+    return Breakage(rule, what, patches, kinds, world, seconds)
 
 
 CAUGHT = (
     tick_breakage(
         "a tick is not recorded before it runs",
-        50_000,
         (Tick, "note", not_written),
-        first=9,
         seconds=SHORT_SECONDS,
     ),
     tick_breakage(
         "a successor continues from its own clock instead of the recorded tick",
-        20_000,
         (ticks, "merge", own_clock),
-        first=3,
     ),
-    tick_breakage("a clock that is set back repeats ticks", 100_000, (ticks, "next_turn", watermark_follows_clock)),
+    tick_breakage("a clock that is set back repeats ticks", (ticks, "next_turn", watermark_follows_clock)),
     tick_breakage(
         "a changed schedule catches up on ticks that the old one did not have",
-        20_000,
         (ticks, "after_change", backfills_new_schedule),
-        first=10,
         kinds=LOSSLESS_TICK_FAULTS,
         world=ScheduleChangeWorld,
     ),
     tick_breakage(
         "a changed schedule drops all missed ticks",
-        50_000,
         (ticks, "after_change", drops_what_the_old_schedule_missed),
-        first=5,
         kinds=LOSSLESS_TICK_FAULTS,
         seconds=SHORT_SECONDS,
         world=ScheduleChangeWorld,
     ),
     tick_breakage(
         "a rerun is not marked as a takeover",
-        50_000,
         (ticks, "next_turn", rerun_unmarked),
-        first=2,
         seconds=SHORT_SECONDS,
     ),
     tick_breakage(
         "a tick that a lost leader may have started is not marked as a takeover",
-        50_000,
         (ticks, "next_turn", without_doubt),
-        first=8,
         kinds=DATA_LOSS_FAULTS,
     ),
     tick_breakage(
         "a tick that a lost leader may have started is rerun although reruns are disabled",
-        50_000,
         (catch_up, "choose", reruns_in_doubt_tick),
         kinds=("flush", "flush", "kill", "kill"),
         world=UnseenTickWorld,
     ),
-    tick_breakage(
-        "a tick that fired during the previous run is caught up", 20_000, (ticks, "ended", overrun_is_missed), first=1
-    ),
+    tick_breakage("a tick that fired during the previous run is caught up", (ticks, "ended", overrun_is_missed)),
     tick_breakage(
         "skipped ticks are not reported",
-        50_000,
         (IterationRunner, "_report_skipped", lambda *_args: None),
         seconds=SHORT_SECONDS,
     ),
     tick_breakage(
         "skipped ticks leave the record before they are reported",
-        100_000,
         (TickNote, "__call__", forgets_before_reporting),
-        first=68,
         seconds=SHORT_SECONDS,
     ),
     tick_breakage(
         "skipped ticks are forgotten before they are recorded",
-        100_000,
         (TickAgenda, "end", counts_what_is_not_written),
-        first=226,
         seconds=SHORT_SECONDS,
     ),
-    tick_breakage("an executed trigger is not recorded", 20_000, (Tick, "note", trigger_not_remembered), first=3),
+    tick_breakage("an executed trigger is not recorded", (Tick, "note", trigger_not_remembered)),
     tick_breakage(
         "a triggered run collides with a later tick, or skips one",
-        100_000,
         (ticks, "_instant_for_trigger", trigger_ignores_schedule),
-        first=69,
         seconds=SHORT_SECONDS,
     ),
     tick_breakage(
         "a successor drops operator commands",
-        20_000,
         (LeaseCell, "record", successor_without_orders),
         rule="orders",
-        first=8,
     ),
     tick_breakage(
         "a holder overwrites the commands in a vacant record with older ones",
-        50_000,
         (election.term, "merge_orders", old_orders),
         rule="orders",
     ),
     tick_breakage(
         "a pause found while recording a tick does not stop that tick",
-        50_000,
         (IterationRunner, "next", pause_comes_too_late),
         rule="orders",
-        first=49,
     ),
 )

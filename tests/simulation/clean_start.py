@@ -84,12 +84,12 @@ def ignores_own_lock(self: FileWorld, creator: Process) -> bool:
     return any(process.alive for process in self.writers - {creator})
 
 
-def breakage(what: str, may_have_writers: Callable[[FileWorld, Process], bool], first: int) -> Breakage:
+def breakage(what: str, may_have_writers: Callable[[FileWorld, Process], bool]) -> Breakage:
     patches = ((FileWorld, "may_have_writers", may_have_writers),)
-    return Breakage("5", what, 20_000, patches, FILE_FAULTS, first, FileWorld, SHORT_SECONDS)
+    return Breakage("5", what, patches, FILE_FAULTS, FileWorld, SHORT_SECONDS)
 
 
 CAUGHT = (
-    breakage("every new file has a clean start", lambda _world, _creator: False, first=0),
-    breakage("the creator of a new file ignores its own lock", ignores_own_lock, first=32),
+    breakage("every new file has a clean start", lambda _world, _creator: False),
+    breakage("the creator of a new file ignores its own lock", ignores_own_lock),
 )

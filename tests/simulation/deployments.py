@@ -181,19 +181,15 @@ CAUGHT = (
     Breakage(
         "ticks",
         "a rarer or manual job inherits the old schedule's missed tick",
-        50_000,
         ((ticks, "inherits_tick", lambda *_arguments: True),),
         kinds=MANUAL_FAULTS,
-        first=1,
         world=DeploymentWorld,
     ),
     Breakage(
         "ticks",
         "a process replaces a newer schedule's overdue tick",
-        50_000,
         ((job_watch, "TickAgenda", ImpatientAgenda),),
         kinds=DEPLOYMENT_FAULTS,
-        first=4,
         world=DeploymentWorld,
     ),
 )

@@ -68,16 +68,16 @@ class EvictionWorld(WitnessWorld):
         super().inject(replace(fault, kind="flush"))  # all three lose every cell
 
 
-def breakage(what: str, patch: tuple[Any, str, Any], fault: str, first: int) -> Breakage:
+def breakage(what: str, patch: tuple[Any, str, Any], fault: str) -> Breakage:
     kinds = (fault, fault, *PROCESS_FAULTS)
-    return Breakage("witness", what, 300_000, (patch,), kinds, first, EvictionWorld, SHORT_SECONDS)
+    return Breakage("witness", what, (patch,), kinds, EvictionWorld, SHORT_SECONDS)
 
 
 SIMULATIONS: list[tuple[str, tuple[str, ...], type[World]]] = [
     ("locks on a full Redis", EVICTION_FAULTS, EvictionWorld)
 ]
 CAUGHT = (
-    breakage("only the current policy counts", (server_state, "CONFIG_SET_COUNTER", NO_MATCH), "brief policy", first=3),
-    breakage("every policy spares the cells", (RedisState, "has_volatile_policy", True), "uncounted policy", first=3),
-    breakage("a volatile policy excuses a flush", (server_state, "LOSS_COUNTERS", NO_MATCH), "flush", first=3),
+    breakage("only the current policy counts", (server_state, "CONFIG_SET_COUNTER", NO_MATCH), "brief policy"),
+    breakage("every policy spares the cells", (RedisState, "has_volatile_policy", True), "uncounted policy"),
+    breakage("a volatile policy excuses a flush", (server_state, "LOSS_COUNTERS", NO_MATCH), "flush"),
 )

@@ -40,7 +40,6 @@ CAUGHT = (
     Breakage(
         "failures",
         "a leader that keeps failing does not yield",
-        50_000,
         ((politics.worker.turn_taking.yielding, "should_yield", lambda _failures, rivals: False),),
         HARMLESS_FAULTS,
         world=FailingHostWorld,
@@ -48,7 +47,6 @@ CAUGHT = (
     Breakage(
         "failures",
         "a process that keeps failing campaigns without backoff",
-        50_000,
         ((politics.worker.turn_taking.yielding, "failure_backoff", lambda _failures, poll, longest: 0.0),),
         HARMLESS_FAULTS,
         world=FailingHostWorld,

@@ -73,7 +73,6 @@ CAUGHT = (
     Breakage(
         "failures",
         "a head start on an empty cell restarts at every poll",
-        50_000,
         ((Yielding, "head_start", makes_way_on_an_empty_cell),),
         FAULTS_WITHOUT_NEW_PROCESSES,
         world=FailingJobWorld,
@@ -81,7 +80,6 @@ CAUGHT = (
     Breakage(
         "failures",
         "a worker that keeps failing holds the lease, but runs nothing",
-        50_000,
         ((TokenLifeCycle, "_run_iteration", idles_after_failures),),
         FAULTS_WITHOUT_NEW_PROCESSES,
         world=FailingJobWorld,

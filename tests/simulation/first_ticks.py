@@ -143,26 +143,20 @@ SIMULATIONS = [
 CAUGHT = (
     tick_breakage(
         "a new schedule begins only after the first election",
-        50_000,
         (TickAgenda, "_first_election_wait", lambda _agenda, _view: 0.0),
-        first=1,
         kinds=DEPLOY_FAULTS,
         seconds=SHORT_SECONDS,
         world=DeployWorld,
     ),
     tick_breakage(
         "the store need not remember the wait for the first election",
-        50_000,
         (TickAgenda, "_may_be_lost", doubt_ignores_the_wait),
-        first=7,
         kinds=DEPLOY_FAULTS,
         world=DeployWorld,
     ),
     tick_breakage(
         "a clean start removes the doubt although the leaders' clocks differ",
-        50_000,
         (agenda, "store_kind", always_sqlite),
-        first=3,
         kinds=FILE_FAULTS,
         world=CleanStoreWorld,
     ),

@@ -115,16 +115,16 @@ def ignores_identity(epoch: str, stats: Stats, settings: Stats) -> str | None:
     return flush_fingerprint("", stats, settings)
 
 
-def breakage(what: str, broken: Any, first: int) -> Breakage:
+def breakage(what: str, broken: Any) -> Breakage:
     patches = ((server_state, "flush_fingerprint", broken),)
-    return Breakage("witness", what, 300_000, patches, FLUSH_FAULTS, first, FlushWorld, SHORT_SECONDS)
+    return Breakage("witness", what, patches, FLUSH_FAULTS, FlushWorld, SHORT_SECONDS)
 
 
 SIMULATIONS: list[tuple[str, tuple[str, ...], type[World]]] = [("locks on a flushed cache", FLUSH_FAULTS, FlushWorld)]
 CAUGHT = (
-    breakage("a delayed flush is over once it is counted", ignores_pending_flush, first=5),
-    breakage("a delayed flush is over once it starts", ends_flush_a_second_early, first=5),
-    breakage("only the time of the last flush counts", ignores_flush_count, first=0),
-    breakage("a flushed server's fingerprint survives an eviction", ignores_evictions, first=19),
-    breakage("a flushed server's fingerprint survives a restart", ignores_identity, first=3),
+    breakage("a delayed flush is over once it is counted", ignores_pending_flush),
+    breakage("a delayed flush is over once it starts", ends_flush_a_second_early),
+    breakage("only the time of the last flush counts", ignores_flush_count),
+    breakage("a flushed server's fingerprint survives an eviction", ignores_evictions),
+    breakage("a flushed server's fingerprint survives a restart", ignores_identity),
 )

@@ -1,5 +1,6 @@
 """`make simulate [STEPS=…] [SEED=…]`: run every simulation and then every breakage, on all cores."""
 
+import functools
 import itertools
 import sys
 import time
@@ -7,7 +8,8 @@ from concurrent.futures import ProcessPoolExecutor
 
 from tests.simulation.backups import BackupWorld
 from tests.simulation.catalog import BREAKAGE_FAULTS, CAUGHT, NEVER_CAUGHT, SIMULATIONS
-from tests.simulation.runner import steps_until_caught, worlds
+from tests.simulation.runner import catch, play, try_seed, world_for
+from tests.simulation.search import NotReached, Search, caught_within, first_seed
 from tests.simulation.sharing import SharingWorld
 from tests.simulation.ticks import TickWorld
 from tests.simulation.world import InvariantViolation, World
@@ -20,10 +22,16 @@ ALL_SIMULATIONS = SIMULATIONS + [
 def run_simulation(number: int, steps: int, seed: int) -> str:
     """Run one simulation and return its summary. Raises `AssertionError` if an invariant is violated."""
     what, kinds, make = ALL_SIMULATIONS[number]
-    started, done = time.monotonic(), list[World]()
-    for world in worlds(steps if number < len(SIMULATIONS) else steps // 4, seed, kinds, make):
-        done.append(world)
+    started = time.monotonic()
+
+    def play_and_free(seed: int) -> World:
+        world = play(seed, kinds, make)
         world.free_memory()
+        return world
+
+    search = Search(play_and_free, itertools.count(seed))
+    search.reach("steps", lambda world: world.steps, steps if number < len(SIMULATIONS) else steps // 4)
+    done = list(search)
     seconds, taken = time.monotonic() - started, sum(world.steps for world in done)
     summary = [
         f"{what}: {taken:,} steps from seed {seed} in {seconds:.0f} s, {taken / seconds:,.0f} steps/s: passed",
@@ -45,17 +53,26 @@ def run_simulation(number: int, steps: int, seed: int) -> str:
     return "\n".join(summary)
 
 
-def try_breakage(number: int, steps: int) -> tuple[bool, str]:
-    """Break a rule. Return whether the outcome was the expected one, and a line that describes it."""
-    known = number < len(CAUGHT)
-    breakage = (CAUGHT + NEVER_CAUGHT)[number]
-    limit = breakage.within if known else steps
+def try_breakage(number: int) -> tuple[bool, str]:
+    """Break a rule. Return whether that alone caused a violation, and a line that describes the outcome."""
+    breakage = CAUGHT[number]
     try:
-        caught = steps_until_caught(breakage, limit, check_baseline=known)
+        trial = catch(breakage)
+        world_for(breakage, trial.seed).run()
+    except NotReached as exc:
+        return False, f"NOT CAUGHT: {exc}"
     except InvariantViolation as exc:
         return False, f"rule {breakage}: THE FAULTS ALONE violate an invariant: {exc}"
-    missed = f"NOT CAUGHT in {limit:,}" if known else f"not caught, as expected, in {limit:,}"
-    return bool(caught) or not known, f"rule {breakage}: {f'caught after {caught:,} steps' if caught else missed}"
+    misses = trial.seed - first_seed(breakage)
+    return True, f"rule {breakage}: caught by seed {trial.seed} in {trial.steps:,} steps, after {misses} misses"
+
+
+def try_unnoticed_breakage(number: int, steps: int) -> str:
+    """Break a rule that no seed is known to expose, and describe the outcome."""
+    breakage = NEVER_CAUGHT[number]
+    if trial := caught_within(steps, functools.partial(try_seed, breakage)):
+        return f"rule {breakage}: caught by seed {trial.seed}"
+    return f"rule {breakage}: not caught, as expected, in {steps:,} steps"
 
 
 def main(steps: int, seed: int) -> None:
@@ -63,13 +80,15 @@ def main(steps: int, seed: int) -> None:
     failed = False
     with ProcessPoolExecutor() as pool:
         simulations = [pool.submit(run_simulation, number, steps, seed) for number in range(len(ALL_SIMULATIONS))]
-        numbers = range(len(CAUGHT) + len(NEVER_CAUGHT))
-        tries = pool.map(try_breakage, numbers, itertools.repeat(steps))
+        tries = pool.map(try_breakage, range(len(CAUGHT)))
+        unnoticed = pool.map(try_unnoticed_breakage, range(len(NEVER_CAUGHT)), itertools.repeat(steps))
         try:
             for future in simulations:
                 print(future.result(), end="\n\n", flush=True)
             for as_expected, summary in tries:
                 failed |= not as_expected
+                print(summary, flush=True)
+            for summary in unnoticed:
                 print(summary, flush=True)
         except AssertionError as exc:
             pool.shutdown(cancel_futures=True)

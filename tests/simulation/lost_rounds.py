@@ -69,9 +69,7 @@ CAUGHT = (
     sharing_breakage(
         4,
         "a skipped round ends the wait for a lost one",
-        60_000,
         (ItemAgenda, "take", forgets_the_lost_sessions),
-        first=0,
         kinds=LOST_ROUND_FAULTS,
         seconds=30.0,
         world=LostRoundWorld,

@@ -44,7 +44,6 @@ CAUGHT = (
     Breakage(
         "slots",
         "a store that is a lease old rules out a repeat",
-        50_000,
         ((agenda, "YOUNG_STORE_SECONDS", 0.0),),
         kinds=POWER_FAULTS,
         world=PowerFailureWorld,

@@ -225,15 +225,14 @@ def identity_of_another_server(self: RestartingStore, kind: str, now: float, rng
         self.cells[name_of(IDENTITY_KEY)] = kept
 
 
-def breakage(what: str, *patches: tuple[Any, str, Any], first: int) -> Breakage:
-    return Breakage("8", what, 20_000, patches, PROXY_FAULTS, first=first, world=ProxyWorld)
+def breakage(what: str, *patches: tuple[Any, str, Any]) -> Breakage:
+    return Breakage("8", what, patches, PROXY_FAULTS, world=ProxyWorld)
 
 
 CAUGHT = (
-    breakage("a stray write is trusted", (connection, "demote_stray_write", trusts_stray_writes), first=6),
+    breakage("a stray write is trusted", (connection, "demote_stray_write", trusts_stray_writes)),
     breakage(
         "a proxy shards the keys, so the identity comes from another server",
         (RestartingStore, "lose", identity_of_another_server),
-        first=4,
     ),
 )

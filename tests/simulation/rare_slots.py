@@ -262,10 +262,8 @@ def accepts_an_early_trigger(
         _check_recipient(group, record, commands, where, scheduled=scheduled)
 
 
-def breakage(
-    what: str, patch: tuple[Any, str, Any], fault: str, first: int, world: type[World] = RareSlotWorld
-) -> Breakage:
-    return Breakage("slots", what, 60_000, (patch,), (fault,), first, world, 40.0)
+def breakage(what: str, patch: tuple[Any, str, Any], fault: str, world: type[World] = RareSlotWorld) -> Breakage:
+    return Breakage("slots", what, (patch,), (fault,), world, 40.0)
 
 
 SIMULATIONS = [
@@ -273,32 +271,29 @@ SIMULATIONS = [
     ("rare slots that are never rerun", RARE_SLOT_FAULTS, SkippingWorld),
 ]
 CAUGHT = (
-    breakage("no survivor restores the slot", (agenda, "should_restore", lambda *_: False), "reboot", 0),
-    breakage("a slot that has ended is restored", (agenda, "should_restore", restores_an_ended_slot), "reset", 0),
+    breakage("no survivor restores the slot", (agenda, "should_restore", lambda *_: False), "reboot"),
+    breakage("a slot that has ended is restored", (agenda, "should_restore", restores_an_ended_slot), "reset"),
     breakage(
         "a slot that ends before the election is restored",
         (agenda, "should_restore", ignores_the_wait),
         "reboot",
-        1,
         SkippingWorld,
     ),
-    breakage("an unrecorded end is restored", (SlotAgenda, "learn", restores_an_unrecorded_end), "outage", 0),
+    breakage("an unrecorded end is restored", (SlotAgenda, "learn", restores_an_unrecorded_end), "outage"),
     breakage(
         "a later slot does not replace a restored one",
         (agenda, "should_restore", only_into_an_empty_note),
         "missed trigger",
-        4,
     ),
-    breakage("a survivor adopts an earlier slot", (SlotAgenda, "learn", adopts_an_earlier_slot), "missed trigger", 4),
+    breakage("a survivor adopts an earlier slot", (SlotAgenda, "learn", adopts_an_earlier_slot), "missed trigger"),
     breakage(
-        "a restored slot counts from the record's key", (agenda, "_as_received", lambda view, _now: view), "outage", 2
+        "a restored slot counts from the record's key", (agenda, "_as_received", lambda view, _now: view), "outage"
     ),
-    breakage("a new slot 1 is taken for the old one", (SlotAgenda, "learn", merges_across_a_loss), "reboot", 0),
+    breakage("a new slot 1 is taken for the old one", (SlotAgenda, "learn", merges_across_a_loss), "reboot"),
     breakage(
         "a restored slot accepts a trigger",
         (control, "_check_recipient", accepts_an_early_trigger),
         "early trigger",
-        1,
         SkippingWorld,
     ),
 )

@@ -130,11 +130,11 @@ def restore_under_a_new_key(candidate: Candidate, note: Mapping[str, Any]) -> No
 
 SIMULATIONS = [("schedules whose store reboots with the leader", REBOOT_FAULTS, RebootWorld)]
 CAUGHT = tuple(
-    tick_breakage(what, 50_000, patch, first=first, kinds=REBOOT_FAULTS, seconds=30.0, world=RebootWorld)
-    for what, first, patch in (
-        ("no survivor restores the last tick", 0, (ticks, "should_restore", lambda *_: False)),
-        ("a later tick does not replace a restored one", 0, (ticks, "should_restore", only_into_an_empty_note)),
-        ("a restored tick removes the doubt", 2, (TickAgenda, "_may_be_lost", trusts_a_restored_tick)),
-        ("restoring a tick restarts the wait", 0, (politics.worker.campaign, "restore_note", restore_under_a_new_key)),
+    tick_breakage(what, patch, kinds=REBOOT_FAULTS, seconds=30.0, world=RebootWorld)
+    for what, patch in (
+        ("no survivor restores the last tick", (ticks, "should_restore", lambda *_: False)),
+        ("a later tick does not replace a restored one", (ticks, "should_restore", only_into_an_empty_note)),
+        ("a restored tick removes the doubt", (TickAgenda, "_may_be_lost", trusts_a_restored_tick)),
+        ("restoring a tick restarts the wait", (politics.worker.campaign, "restore_note", restore_under_a_new_key)),
     )
 )

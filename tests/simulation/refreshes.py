@@ -56,10 +56,8 @@ CAUGHT = (
     Breakage(
         "refresh",
         "a refresh ignores the version",
-        50_000,
         (ANY_VERSION,),
         REFRESH_FAULTS,
-        0,
         RefreshWorld,
         SHORT_SECONDS,
     ),

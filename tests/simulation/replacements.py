@@ -40,14 +40,14 @@ def keeps_first_use_across_epochs(self: first_use.FirstUse, connection: ServerCo
 _read = first_use.FirstUse._read
 
 
-def breakage(what: str, patch: tuple[object, str, object], first: int) -> Breakage:
-    return Breakage("first use", what, 50_000, (patch,), REPLACEMENT_FAULTS, first, ReplacementWorld, 2 * SHORT_SECONDS)
+def breakage(what: str, patch: tuple[object, str, object]) -> Breakage:
+    return Breakage("first use", what, (patch,), REPLACEMENT_FAULTS, ReplacementWorld, 2 * SHORT_SECONDS)
 
 
 SIMULATIONS: list[tuple[str, tuple[str, ...], type[World]]] = [
     ("election on a memcached that is replaced", REPLACEMENT_FAULTS, ReplacementWorld)
 ]
 CAUGHT = (
-    breakage("a memcached counts from its start", (first_use, "is_newly_used", counts_from_the_start), first=0),
-    breakage("a first use outlives its server", (first_use.FirstUse, "_read", keeps_first_use_across_epochs), first=0),
+    breakage("a memcached counts from its start", (first_use, "is_newly_used", counts_from_the_start)),
+    breakage("a first use outlives its server", (first_use.FirstUse, "_read", keeps_first_use_across_epochs)),
 )

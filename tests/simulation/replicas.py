@@ -220,7 +220,7 @@ class Connection:
 
 
 def breakage(what: str, patched: tuple[Any, str, Any], kinds: tuple[str, ...]) -> Breakage:
-    return Breakage("replicas", what, 50_000, (patched,), kinds, first=3, world=ReplicaWorld)
+    return Breakage("replicas", what, (patched,), kinds, world=ReplicaWorld)
 
 
 CAUGHT = (

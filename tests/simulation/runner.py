@@ -1,39 +1,42 @@
-"""Run worlds until an invariant is violated or the step budget is spent, and shrink failing runs."""
+"""Run worlds with intact and with broken rules, and shrink failing runs."""
 
+import functools
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 
 from tests.simulation.breakages import Breakage
+from tests.simulation.search import Search, Trial, find_violation
 from tests.simulation.world import STANDARD_FAULTS, Fault, InvariantViolation, World, random_faults
 
 SECONDS, QUIET_SECONDS = 60.0, 15.0
+MAX_BREAKAGE_SEEDS = 2000
+"""How many seeds may be needed to expose a breakage. For the rarest, about one in 200 does."""
 WorldFactory = Callable[[int, list[Fault], float], World]
 """Builds a world from a seed, its faults and its duration."""
 
 
-def worlds(
-    steps: int,
-    first: int = 0,
-    kinds: Sequence[str] = STANDARD_FAULTS,
-    make: type[World] = World,
-    seconds: float = SECONDS,
-) -> Iterator[World]:
-    """Yield finished worlds, one per seed from `first`, until `steps` are spent. Each has `seconds` of faults.
+def worlds[W: World](
+    steps: int, *, kinds: Sequence[str] = STANDARD_FAULTS, make: type[W] = World, seconds: float = SECONDS
+) -> Search[W]:
+    """Play one world for each seed until `steps` are spent. The result's `reach` plays more of them if it has to."""
+    search = Search(lambda seed: play(seed, kinds, make, seconds))
+    search.reach("steps", lambda world: world.steps, steps)
+    return search
+
+
+def play[W: World](seed: int, kinds: Sequence[str], make: type[W], seconds: float = SECONDS) -> W:
+    """Return a finished world that has had `seconds` of faults.
 
     Raises:
         AssertionError: An invariant was violated. The message gives the seed and a minimal set of faults.
     """
-    seed = first
-    while steps > 0:
-        faults = random_faults(seed, seconds, kinds)
-        world = make(seed, faults, seconds + QUIET_SECONDS)
-        try:
-            world.run()
-        except InvariantViolation as exc:
-            raise AssertionError(describe(seed, faults, exc, make)) from exc
-        steps -= world.steps
-        seed += 1
-        yield world
+    faults = random_faults(seed, seconds, kinds)
+    world = make(seed, faults, seconds + QUIET_SECONDS)
+    try:
+        world.run()
+    except InvariantViolation as exc:
+        raise AssertionError(describe(seed, faults, exc, make)) from exc
+    return world
 
 
 def describe(seed: int, faults: list[Fault], violation: InvariantViolation, make: WorldFactory = World) -> str:
@@ -71,26 +74,22 @@ def violates(seed: int, faults: list[Fault], make: WorldFactory = World) -> bool
     return False
 
 
-def steps_until_caught(breakage: Breakage, limit: int, *, check_baseline: bool = False) -> int | None:
-    """Return the number of steps until a breakage is detected, or None if `limit` is reached.
+def catch(breakage: Breakage) -> Trial:
+    """Return the first trial that exposes a breakage. Raises `NotReached` if there is none."""
+    return find_violation(breakage, functools.partial(try_seed, breakage), MAX_BREAKAGE_SEEDS)
 
-    Raises:
-        InvariantViolation: With `check_baseline`, the same world also fails without the breakage.
-    """
-    steps, seed = 0, breakage.first
+
+def try_seed(breakage: Breakage, seed: int) -> Trial:
+    """Play one world with the rule broken."""
     with breakage():
-        while steps < limit:
-            faults = random_faults(seed, 0.8 * breakage.seconds, breakage.kinds)
-            world = breakage.world(seed, faults, breakage.seconds)
-            try:
-                world.run()
-            except InvariantViolation:
-                steps += world.steps
-                break
-            steps += world.steps
-            seed += 1
-        else:
-            return None
-    if check_baseline:
-        breakage.world(seed, faults, breakage.seconds).run()
-    return steps
+        world = world_for(breakage, seed)
+        try:
+            world.run()
+        except InvariantViolation:
+            return Trial(seed, world.steps, is_caught=True)
+    return Trial(seed, world.steps, is_caught=False)
+
+
+def world_for(breakage: Breakage, seed: int) -> World:
+    """Return a new world with the faults that a breakage needs. Its rules are intact."""
+    return breakage.world(seed, random_faults(seed, 0.8 * breakage.seconds, breakage.kinds), breakage.seconds)

@@ -99,23 +99,19 @@ def loss_is_forgotten(others: frozenset[str], me: str, found: Record | None) -> 
 _shared_lease = election.locks.candidates
 
 
-def breakage(what: str, within: int, place: Any, name: str, replacement: Any, first: int = 0) -> Breakage:
-    return Breakage("13", what, within, ((place, name, replacement),), SHARED_LEASE_FAULTS, first, SharedWorld)
+def breakage(what: str, place: Any, name: str, replacement: Any) -> Breakage:
+    return Breakage("13", what, ((place, name, replacement),), SHARED_LEASE_FAULTS, SharedWorld)
 
 
 CAUGHT = (
-    breakage("a reader joins an exclusive holder", 50_000, _shared_lease, "sharers", any_holder_shares),
-    breakage(
-        "a departing reader releases the lease for all readers", 5_000, _shared_lease, "after_leaving", always_open
-    ),
-    breakage("a reader's write drops the other readers", 5_000, _shared_lease, "with_me", lambda _others, me: {me}),
-    breakage("readers reuse sequence numbers", 50_000, SharedCell, "__init__", numbers_repeat, first=5),
+    breakage("a reader joins an exclusive holder", _shared_lease, "sharers", any_holder_shares),
+    breakage("a departing reader releases the lease for all readers", _shared_lease, "after_leaving", always_open),
+    breakage("a reader's write drops the other readers", _shared_lease, "with_me", lambda _others, me: {me}),
+    breakage("readers reuse sequence numbers", SharedCell, "__init__", numbers_repeat),
     breakage(
         "a reader restores a lost record without noting that others may have joined",
-        100_000,
         _shared_lease,
         "after_reading",
         loss_is_forgotten,
-        first=40,
     ),
 )

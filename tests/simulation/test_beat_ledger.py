@@ -6,6 +6,7 @@ import pytest
 
 from tests.simulation.beat_ledger.hosts import EVENTS, play
 from tests.simulation.beat_ledger.judge import Entry, Event, Story, Task, describe, judge
+from tests.simulation.search import Search
 
 QUICK_SEEDS = range(10)
 NIGHTLY_SEEDS = range(10, 210)
@@ -18,10 +19,13 @@ def play_and_judge(seed):
 
 
 def test_promises_are_kept():
-    stories = [play_and_judge(seed) for seed in QUICK_SEEDS]
-    assert {event.kind for story in stories for event in story.events} == set(EVENTS)
-    tasks = [(seed, task.entry, task.tick) for seed, story in enumerate(stories) for task in story.ledger]
-    assert len(set(tasks)) < len(tasks), "some task should have been repeated"
+    search = Search(play_and_judge)
+    search.reach("stories", lambda _story: 1, len(QUICK_SEEDS))
+    for kind in EVENTS:
+        search.reach(kind, lambda story, kind=kind: any(event.kind == kind for event in story.events))
+    search.reach(
+        "a repeated task", lambda story: len({(task.entry, task.tick) for task in story.ledger}) < len(story.ledger)
+    )
 
 
 @pytest.mark.nightly

@@ -8,10 +8,10 @@ from tests.simulation.runner import worlds
 
 @pytest.mark.parametrize("make", [TickCancelWorld, SlotCancelWorld], ids=["ticks", "slots"])
 def test_canceled_runs_stay_canceled(make):
-    done = worlds(10_000, kinds=CANCEL_FAULTS, make=make, seconds=30.0)
-    assert sum(len(world.canceled) for world in done) > 1
+    search = worlds(10_000, kinds=CANCEL_FAULTS, make=make, seconds=30.0)
+    search.reach("canceled", lambda world: len(world.canceled), 2)
 
 
 def test_old_cancel_misses_later_runs_after_numbering_restarts():
-    done = worlds(20_000, kinds=MAINTENANCE_FAULTS, make=SlotCancelWorld, seconds=30.0)
-    assert sum(world.store.losses for world in done) > 1
+    search = worlds(20_000, kinds=MAINTENANCE_FAULTS, make=SlotCancelWorld, seconds=30.0)
+    search.reach("losses", lambda world: world.store.losses, 2)

@@ -11,11 +11,11 @@ from tests.simulation.runner import worlds
 )
 def test_at_most_one_holder_when_locks_claim(simulation):
     _name, kinds, make = simulation
-    done = list(worlds(10_000, kinds=kinds, make=make, seconds=30.0))
-    assert sum(world.empty_cells_claimed for world in done) > 0
-    assert sum(world.open_records_claimed for world in done) > 5
+    search = worlds(10_000, kinds=kinds, make=make, seconds=30.0)
+    search.reach("empty cells claimed", lambda world: world.empty_cells_claimed)
+    search.reach("open records claimed", lambda world: world.open_records_claimed, 6)
 
 
 def test_tokens_increase_when_a_busy_lease_is_lost():
-    done = list(worlds(5_000, kinds=token_pace.PACE_FAULTS, make=token_pace.PaceWorld, seconds=10.0))
-    assert sum(world.paced_takeovers for world in done) > 50
+    search = worlds(5_000, kinds=token_pace.PACE_FAULTS, make=token_pace.PaceWorld, seconds=10.0)
+    search.reach("paced takeovers", lambda world: world.paced_takeovers, 51)

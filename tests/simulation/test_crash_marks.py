@@ -5,5 +5,5 @@ from tests.simulation.runner import worlds
 
 
 def test_at_most_one_leader_while_dead_holders_are_replaced_early():
-    done = worlds(15_000, first=2, kinds=MARK_FAULTS, make=MarkWorld, seconds=30.0)
-    assert sum(world.deaths_proven for world in done) > 2, "too few early takeovers"
+    search = worlds(15_000, kinds=MARK_FAULTS, make=MarkWorld, seconds=30.0)
+    search.reach("early takeovers", lambda world: world.deaths_proven, 3)

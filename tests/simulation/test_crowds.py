@@ -1,26 +1,27 @@
 """Simulation of many threads whose requests are combined."""
 
 from tests.simulation.crowds import CROWD_FAULTS, CrowdWorld
+from tests.simulation.search import Search
 from tests.simulation.world import random_faults
 
 
-def run(seconds: float) -> CrowdWorld:
-    world = CrowdWorld(1, random_faults(1, seconds, CROWD_FAULTS), seconds)
+def run(seed: int, seconds: float = 15.0) -> CrowdWorld:
+    world = CrowdWorld(seed, random_faults(seed, seconds, CROWD_FAULTS), seconds)
     world.run()
     return world
 
 
 def test_locks_stay_exclusive_when_batches_fail_land_in_part_or_land_late() -> None:
-    world = run(15.0)
-    assert world.terms > 50, "too few locks"
-    assert world.joins > 0, "no shared holders"
+    search = Search(run)
+    search.reach("locks", lambda world: world.terms, 51)
+    search.reach("shared holders", lambda world: world.joins)
     for situation in ("shared read", "remembers by the sender", "fingerprint by the sender"):
-        assert world.seen[situation] > 10, f"too rare: {situation}"
+        search.reach(situation, lambda world, situation=situation: world.seen[situation], 11)
     for situation in ("unconfirmed landing", "late landing"):
-        assert world.seen[situation] > 5, f"too rare: {situation}"
+        search.reach(situation, lambda world, situation=situation: world.seen[situation], 6)
 
 
 def test_a_seed_repeats_its_batches() -> None:
-    first = run(3.0)
-    second = run(3.0)
+    first = run(1, 3.0)
+    second = run(1, 3.0)
     assert (first.steps, first.seen) == (second.steps, second.seen)

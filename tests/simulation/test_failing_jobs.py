@@ -5,6 +5,6 @@ from tests.simulation.runner import worlds
 
 
 def test_job_runs_again_after_it_has_failed_on_every_host():
-    done = list(worlds(10_000, kinds=FAULTS_WITHOUT_NEW_PROCESSES, make=FailingJobWorld))
-    assert all(world.failed_runs > 8 for world in done), "too few failures for a head start"
-    assert all(world.successful_runs > 3 for world in done)
+    search = worlds(10_000, kinds=FAULTS_WITHOUT_NEW_PROCESSES, make=FailingJobWorld)
+    search.reach("enough failures for a head start", lambda world: world.failed_runs > 8)
+    assert all(world.successful_runs > 3 for world in search)

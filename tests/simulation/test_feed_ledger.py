@@ -1,5 +1,6 @@
 """A feed processes every item, whatever routine events follow each other. See `feed_ledger`."""
 
+import random
 from dataclasses import replace
 
 import pytest
@@ -8,10 +9,11 @@ from tests.simulation.feed_ledger.hosts import play
 from tests.simulation.feed_ledger.judge import describe, judge
 from tests.simulation.feed_ledger.story import SOURCES, Attempt, Event, Plan, Story, plan_for
 from tests.simulation.ledger.plans import Step
+from tests.simulation.search import Search
 
-QUICK_SEEDS = [*range(len(SOURCES)), 1038]
-"""One for each source. In 1038, a directory's first file becomes a dead letter after a start that read nothing."""
-NIGHTLY_SEEDS = range(len(SOURCES), 200)
+QUICK_SEEDS = range(len(SOURCES))
+"""One for each source."""
+NIGHTLY_SEEDS = range(QUICK_SEEDS.stop, 200)
 ONE_HOST = Plan("directory", roles=("both",), durations=(1.0,) * 10, steps=())
 
 
@@ -35,6 +37,31 @@ def test_directory_survives_two_restarts_during_one_item():
 def test_retry_delivers_the_dead_letters_of_a_restarted_directory_feed():
     plan = replace(ONE_HOST, steps=(Step("restart_all", 7),), bad_items=frozenset({0, 5, 9}))
     assert play_and_judge(plan)[-3:] == [0, 5, 9]
+
+
+def test_retry_finds_a_first_file_that_failed_after_a_start_that_read_nothing():
+    """The store loses its data during the first item, and the feeder that starts over is soon replaced."""
+
+    def play_seed(seed):
+        rng = random.Random(seed)
+        steps = (
+            Step("long_outage", rng.uniform(2, 3), seed=seed),
+            Step("rolling_deployment", rng.uniform(10, 11), seed=seed),
+            Step("crash", rng.uniform(0.1, 0.5), seed=seed),
+        )
+        durations = (12.0, 9.0, *[1.0] * 8)
+        plan = replace(
+            ONE_HOST, durations=durations, steps=steps, attempts=2, bad_items=frozenset({0, 3}), listing_seconds=0.4
+        )
+        story = play(plan)
+        assert not judge(story), describe(story)
+        return story
+
+    def is_reached(story):
+        attempts = [(attempt.item, attempt.outcome) for attempt in story.ledger]
+        return attempts[1:3] == [(0, "unfinished"), (1, "done")]
+
+    Search(play_seed).reach("a crash during the first item's rerun", is_reached, 3)
 
 
 @pytest.mark.parametrize("outage", ["short_outage", "long_outage"])

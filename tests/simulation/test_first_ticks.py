@@ -6,10 +6,10 @@ from tests.simulation.runner import worlds
 
 
 def test_no_tick_vanishes_in_the_wait_for_the_first_election() -> None:
-    done = worlds(10_000, kinds=DEPLOY_FAULTS, make=DeployWorld, seconds=30.0)
-    assert sum(world.ticks_during_waits for world in done if isinstance(world, DeployWorld)) > 1
+    search = worlds(10_000, kinds=DEPLOY_FAULTS, make=DeployWorld, seconds=30.0)
+    search.reach("ticks during waits", lambda world: world.ticks_during_waits, 2)
 
 
 def test_new_sqlite_file_runs_no_tick_twice_although_it_has_no_doubt() -> None:
-    done = worlds(10_000, kinds=FILE_FAULTS, make=SQLiteWorld, seconds=30.0)
-    assert sum(world.first_ticks_without_doubt for world in done if isinstance(world, SQLiteWorld)) > 0
+    search = worlds(10_000, kinds=FILE_FAULTS, make=SQLiteWorld, seconds=30.0)
+    search.reach("first ticks without doubt", lambda world: world.first_ticks_without_doubt)

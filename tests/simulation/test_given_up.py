@@ -19,9 +19,10 @@ def test_iterations_continue_although_a_bucket_kills_its_workers():
 
 @pytest.mark.parametrize("kinds", [LEADER_CRASH_FAULTS, PAUSE_FAULTS], ids=["crashes", "pauses"])
 def test_bucket_has_one_owner_after_an_unfinished_iteration(kinds):
-    (world,) = worlds(1, first=1, kinds=kinds, make=EndlessBucketWorld, seconds=24.0)
-    assert len(world.iterations) > 1
+    search = worlds(1, kinds=kinds, make=EndlessBucketWorld, seconds=24.0)
+    search.reach("a second iteration", lambda world: len(world.iterations) > 1)
 
 
 def test_healthy_job_survives_one_that_kills_the_scheduler():
-    assert sum(world.survived for world in worlds(5_000, kinds=HARMLESS_FAULTS, make=IsolationWorld, seconds=15.0)) > 1
+    search = worlds(5_000, kinds=HARMLESS_FAULTS, make=IsolationWorld, seconds=15.0)
+    search.reach("healthy runs that survived a crash", lambda world: world.survived, 2)

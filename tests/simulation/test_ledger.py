@@ -1,6 +1,8 @@
 """A rare job runs once and on time, whatever routine events fall between its runs. See `ledger`."""
 
 import itertools
+import random
+from dataclasses import replace
 
 import pytest
 
@@ -10,21 +12,29 @@ from tests.simulation.ledger.judge import judge
 from tests.simulation.ledger.plans import EVENTS, JOBS, KINDS, Plan, Step, plan_for
 from tests.simulation.ledger.report import describe
 from tests.simulation.ledger.story import Job
+from tests.simulation.search import Search
 
 QUICK_SEEDS = range(len(JOBS))
 LEADER = 141
 """A step with this seed kills the leader. After a crash, its replacement starts within a second."""
-NEWCOMER_WINS = 3
-"""After a reboot with this seed, the restarted worker wins the election."""
 CRASH_IN_A_RUN = Step("crash", 2, "in a run", LEADER)
 
 
 def play_and_judge(job, *steps, workers=2):
     """Return the outcomes of the runs, and the excuses that they need."""
-    story = play(Plan(job, workers, steps))
+    return outcomes_and_excuses(play(Plan(job, workers, steps)))
+
+
+def outcomes_and_excuses(story):
     verdict = judge(story)
     assert not verdict.faults, describe(story)
     return [run.outcome for run in story.ledger], set(verdict.excuses)
+
+
+def shifted(steps, seed):
+    """Return the steps, each up to half earlier or later. Seed 0 leaves them as they are."""
+    rng = random.Random(seed)
+    return [replace(step, seconds=step.seconds * rng.uniform(0.5, 1.5)) for step in steps] if seed else steps
 
 
 @pytest.mark.parametrize("seed", QUICK_SEEDS, ids=map(str, JOBS))
@@ -56,9 +66,16 @@ def test_quick_seeds_meet_every_event_with_every_kind_and_state_of_job():
 
 @pytest.mark.parametrize("job", [Job("interval", "skip"), Job("sticky")], ids=str)
 def test_finished_run_is_not_repeated_after_a_reboot(job):
-    outcomes, excuses = play_and_judge(job, Step("reboot", 40, seed=NEWCOMER_WINS))
-    assert outcomes == ["done", "done"]
-    assert Excuse.FORGOTTEN not in excuses
+    def newcomer_wins(story):
+        (reboot,) = story.events
+        winners = [process for at, process in story.elections if at > reboot.start]
+        return bool(winners) and winners[0] not in reboot.before
+
+    search = Search(lambda seed: play(Plan(job, 2, (Step("reboot", 40, seed=seed),))))
+    search.reach("an election that the restarted worker wins", newcomer_wins)
+    for outcomes, excuses in map(outcomes_and_excuses, search):
+        assert outcomes == ["done", "done"]
+        assert Excuse.FORGOTTEN not in excuses
 
 
 def test_retry_survives_a_reboot():
@@ -113,5 +130,5 @@ def test_failing_backfill_makes_way_for_the_next_tick():
 )
 def test_rare_exception_is_still_needed(excuse, job, steps):
     """If this fails, the code may have improved. Then take the exception out of the manual and of the judge."""
-    _, excuses = play_and_judge(job, *steps)
-    assert excuse in excuses
+    search = Search(lambda seed: play_and_judge(job, *shifted(steps, seed))[1])
+    search.reach(excuse.name, lambda excuses: excuse in excuses)

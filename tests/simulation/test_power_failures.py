@@ -5,5 +5,5 @@ from tests.simulation.runner import worlds
 
 
 def test_first_slot_after_a_power_failure_is_a_takeover() -> None:
-    done = worlds(5_000, kinds=POWER_FAULTS, make=PowerFailureWorld, seconds=30.0)
-    assert sum(world.repeats for world in done if isinstance(world, PowerFailureWorld)) > 1, "too few repeats"
+    search = worlds(5_000, kinds=POWER_FAULTS, make=PowerFailureWorld, seconds=30.0)
+    search.reach("repeats", lambda world: world.repeats, 2)

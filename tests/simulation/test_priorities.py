@@ -5,15 +5,14 @@ from tests.simulation.runner import worlds
 
 
 def test_priorities_affect_neither_safety_nor_failover():
-    assert sum(world.terms for world in worlds(10_000, make=PriorityWorld, seconds=30.0)) > 15
+    worlds(10_000, make=PriorityWorld, seconds=30.0).reach("elections", lambda world: world.terms, 16)
 
 
 def test_preferred_worker_runs_every_slot_once_the_faults_stop():
-    assert (
-        sum(world.checked_slots for world in worlds(10_000, kinds=DEPLOY_FAULTS, make=PreferredWorld, seconds=30.0)) > 1
-    )
+    search = worlds(10_000, kinds=DEPLOY_FAULTS, make=PreferredWorld, seconds=30.0)
+    search.reach("checked slots", lambda world: world.checked_slots, 2)
 
 
 def test_preferred_worker_takes_over_from_a_failing_standby():
-    found = worlds(10_000, kinds=DEPLOY_FAULTS, make=FailingStandbyWorld, seconds=20.0)
-    assert sum(world.checked_slots for world in found) > 1
+    search = worlds(10_000, kinds=DEPLOY_FAULTS, make=FailingStandbyWorld, seconds=20.0)
+    search.reach("checked slots", lambda world: world.checked_slots, 2)

@@ -9,10 +9,10 @@ from tests.simulation.runner import worlds
 
 @pytest.mark.parametrize("make", [RareSlotWorld, SkippingWorld])
 def test_new_process_continues_the_survivors_slot(make) -> None:
-    done = worlds(30_000, kinds=RARE_SLOT_FAULTS, make=make)
-    assert sum(world.restored_slots for world in done if isinstance(world, RareSlotWorld)) > 0
+    search = worlds(30_000, kinds=RARE_SLOT_FAULTS, make=make)
+    search.reach("restored slots", lambda world: world.restored_slots)
 
 
 def test_triggered_round_waits_for_the_buckets_of_a_lost_one() -> None:
-    done = worlds(10_000, kinds=LOST_ROUND_FAULTS, make=LostRoundWorld, seconds=30.0)
-    assert sum(world.triggers for world in done if isinstance(world, LostRoundWorld)) > 0
+    search = worlds(10_000, kinds=LOST_ROUND_FAULTS, make=LostRoundWorld, seconds=30.0)
+    search.reach("triggers", lambda world: world.triggers)

@@ -5,5 +5,5 @@ from tests.simulation.runner import worlds
 
 
 def test_new_process_continues_from_the_survivors_last_tick() -> None:
-    done = worlds(20_000, kinds=REBOOT_FAULTS, make=RebootWorld, seconds=30.0)
-    assert sum(world.won_by_new_processes for world in done if isinstance(world, RebootWorld)) > 0
+    search = worlds(20_000, kinds=REBOOT_FAULTS, make=RebootWorld, seconds=30.0)
+    search.reach("won by new processes", lambda world: world.won_by_new_processes)

@@ -9,6 +9,7 @@ import pytest
 
 from politics.sharding import life_cycle
 from politics.sharding.takeover import is_takeover
+from tests.simulation.search import Search
 from tests.simulation.shard_ledger.hosts import play
 from tests.simulation.shard_ledger.judge import describe, judge
 
@@ -22,6 +23,10 @@ NIGHTLY_SEEDS = range(QUICK_SEEDS.stop, 150)
 def test_promises_are_kept(seed):
     ledger = play(seed)
     assert not judge(ledger), describe(ledger)
+
+
+def find_fault(keyword):
+    Search(play).reach(keyword, lambda ledger: any(keyword in fault for fault in judge(ledger).values()))
 
 
 def ignore_the_passed_flag(view, policy, now):
@@ -39,9 +44,9 @@ def keep_the_flag_for_good(view, policy, now):
 )
 def test_judge_notices_a_broken_rule(monkeypatch, broken_rule, keyword):
     monkeypatch.setattr(life_cycle, "is_takeover", broken_rule)
-    assert any(keyword in fault for seed in QUICK_SEEDS for fault in judge(play(seed)).values())
+    find_fault(keyword)
 
 
 def test_judge_notices_a_stopping_worker_that_keeps_its_share(monkeypatch):
     monkeypatch.setattr(life_cycle, "STOPPING_WEIGHT", 1.0)
-    assert any("idle" in fault for seed in QUICK_SEEDS for fault in judge(play(seed)).values())
+    find_fault("idle")

@@ -4,6 +4,7 @@ import pytest
 
 from election.cell import LeaseCell
 from politics.runtime.stopping.loop_checks import Interrupter
+from tests.simulation.search import Search
 from tests.simulation.unchecked_ledger import KINDS, play
 from tests.support.interleaving import overlaps
 
@@ -28,4 +29,4 @@ def test_runs_never_take_turns(seed):
 )
 def test_judge_notices_a_broken_rule(monkeypatch, broken):
     monkeypatch.setattr(*broken)
-    assert any(overlaps(play(seed).ledger) for seed in QUICK_SEEDS)
+    Search(play).reach("runs that take turns", lambda hosts: len(overlaps(hosts.ledger)))

@@ -7,19 +7,19 @@ from tests.simulation.witness import WITNESS_FAULTS, WitnessWorld
 
 
 def test_at_most_one_holder_when_locks_accept_the_witness():
-    done = list(worlds(10_000, first=1, kinds=WITNESS_FAULTS, make=WitnessWorld, seconds=30.0))
-    assert sum(world.restores for world in done) > 1, "too few restores"
-    assert sum(world.newcomers_spared for world in done) > 0, "no process relied on another's witness"
-    assert sum(world.open_records_freed for world in done) > 5, "too few open records of another generation"
+    search = worlds(10_000, kinds=WITNESS_FAULTS, make=WitnessWorld, seconds=30.0)
+    search.reach("restores", lambda world: world.restores, 2)
+    search.reach("newcomers spared", lambda world: world.newcomers_spared)
+    search.reach("open records of another generation", lambda world: world.open_records_freed, 6)
 
 
 def test_at_most_one_holder_when_memcached_is_flushed():
-    done = list(worlds(10_000, kinds=FLUSH_FAULTS, make=FlushWorld, seconds=30.0))
-    assert sum(world.delayed_flushes for world in done) > 0, "no delayed flush took effect"
-    assert sum(world.waits_skipped for world in done) > 0, "no lock relied on the fingerprint"
+    search = worlds(10_000, kinds=FLUSH_FAULTS, make=FlushWorld, seconds=30.0)
+    search.reach("delayed flushes", lambda world: world.delayed_flushes)
+    search.reach("waits skipped", lambda world: world.waits_skipped)
 
 
 def test_at_most_one_holder_when_redis_evicts_the_cache():
-    done = list(worlds(5_000, kinds=EVICTION_FAULTS, make=EvictionWorld, seconds=30.0))
-    assert sum(world.config_sets for world in done) > 0, "the policy never changed"
-    assert sum(world.waits_skipped for world in done) > 0, "no lock relied on the fingerprint"
+    search = worlds(5_000, kinds=EVICTION_FAULTS, make=EvictionWorld, seconds=30.0)
+    search.reach("config sets", lambda world: world.config_sets)
+    search.reach("waits skipped", lambda world: world.waits_skipped)

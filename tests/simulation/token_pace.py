@@ -53,8 +53,4 @@ class PaceWorld(World):
 
 
 SIMULATIONS: list[tuple[str, tuple[str, ...], type[World]]] = [("terms under a millisecond", PACE_FAULTS, PaceWorld)]
-CAUGHT = (
-    Breakage(
-        "7", "tokens outrun the clock", 20_000, ((election.rules, "TOKEN_SECONDS", 0),), PACE_FAULTS, 0, PaceWorld
-    ),
-)
+CAUGHT = (Breakage("7", "tokens outrun the clock", ((election.rules, "TOKEN_SECONDS", 0),), PACE_FAULTS, PaceWorld),)

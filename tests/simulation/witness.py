@@ -132,22 +132,21 @@ def held_counts_as_open(self: Record, generation: str) -> Record:
     return replace(found, was_open=found.foreign)
 
 
-def breakage(what: str, patch: tuple[Any, str, Any], first: int, kinds: tuple[str, ...] = WITNESS_FAULTS) -> Breakage:
-    return Breakage("witness", what, 300_000, (patch,), kinds, first, WitnessWorld, 2 * SHORT_SECONDS)
+def breakage(what: str, patch: tuple[Any, str, Any], kinds: tuple[str, ...] = WITNESS_FAULTS) -> Breakage:
+    return Breakage("witness", what, (patch,), kinds, WitnessWorld, 2 * SHORT_SECONDS)
 
 
 SIMULATIONS: list[tuple[str, tuple[str, ...], type[World]]] = [("locks with a witness", WITNESS_FAULTS, WitnessWorld)]
 CAUGHT = (
-    breakage("a witness of another fingerprint counts", (Witness, "proves", any_fingerprint_counts), first=5),
+    breakage("a witness of another fingerprint counts", (Witness, "proves", any_fingerprint_counts)),
     breakage(
         "a witness of a shorter lease counts",
         (election.witness, "_decode", any_duration_counts),
-        first=28,
         kinds=("flush", "flush", "cut", "kill", "pause"),  # the holder must be unable to restore its lost record
     ),
-    breakage("uptime counts as observed", (WitnessLink, "loss_fingerprint", counts_from_server_start), first=5),
-    breakage("the fingerprint predates the record", (WitnessLink, "loss_fingerprint", asked_before_the_read), first=0),
-    breakage("the fingerprint survives a loss", (WitnessLink, "fingerprint", misses_lost_cells), first=3),
-    breakage("the fingerprint survives a rollback", (WitnessLink, "fingerprint", misses_rollbacks), first=23),
-    breakage("a held record of another generation is freed", (Record, "found_in", held_counts_as_open), first=0),
+    breakage("uptime counts as observed", (WitnessLink, "loss_fingerprint", counts_from_server_start)),
+    breakage("the fingerprint predates the record", (WitnessLink, "loss_fingerprint", asked_before_the_read)),
+    breakage("the fingerprint survives a loss", (WitnessLink, "fingerprint", misses_lost_cells)),
+    breakage("the fingerprint survives a rollback", (WitnessLink, "fingerprint", misses_rollbacks)),
+    breakage("a held record of another generation is freed", (Record, "found_in", held_counts_as_open)),
 )

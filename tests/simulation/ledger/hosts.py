@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from election import events
 from politics import ElectionError, Group, LeadershipLost, Retry, Scheduler, Term, TokenWorker
 from politics.testing import Rehearsal
 from tests.simulation.ledger.plans import MIN_GAP_SECONDS, Plan, Step
@@ -222,15 +223,21 @@ class Hosts:
         def report(term: Term) -> None:
             self._perform(process, term)
 
+        def on_event(event: events.Event) -> None:
+            if event.kind is events.EventKind.ELECTED:
+                self._story.elections.append((self._now(), process))
+
         if job.kind == "scheduler":
-            worker = Scheduler("shop")
+            worker = Scheduler("shop", on_event=on_event)
             worker.every(DAY_SECONDS, **policies)(report)
             worker.start()
         elif job.kind == "schedule":
-            worker = TokenWorker(group=NAME, schedule=f"*/{DAY_SECONDS // 60} * * * *", **policies)
+            worker = TokenWorker(group=NAME, schedule=f"*/{DAY_SECONDS // 60} * * * *", on_event=on_event, **policies)
             worker.start(report)
         else:
-            worker = TokenWorker(group=NAME, iteration_length=DAY_SECONDS, sticky=job.kind == "sticky", **policies)
+            worker = TokenWorker(
+                group=NAME, iteration_length=DAY_SECONDS, sticky=job.kind == "sticky", on_event=on_event, **policies
+            )
             worker.start(report)
         self._workers[process] = worker
 

@@ -76,7 +76,10 @@ class Command:
 
 @dataclass
 class Story:
-    """What happened from `start`, when the first worker started, to `end`. `exits` says when each process ended."""
+    """What happened from `start`, when the first worker started, to `end`. `exits` says when each process ended.
+
+    `elections` has the time and the winner of each election. Only tests that need a certain winner read it.
+    """
 
     job: Job
     start: float
@@ -85,3 +88,4 @@ class Story:
     events: list[Event] = field(default_factory=list)
     commands: list[Command] = field(default_factory=list)
     exits: dict[int, float] = field(default_factory=dict)
+    elections: list[tuple[float, int]] = field(default_factory=list)

@@ -3,14 +3,16 @@
 python -m tests.simulation.quorum_model [STATES] [STEPS] [SEED]
 """
 
+import functools
 import sys
 import time
 
 from tests.simulation.quorum_model import breakages
-from tests.simulation.quorum_model.breakages import count_until_caught
+from tests.simulation.quorum_model.breakages import catch, try_seed
 from tests.simulation.quorum_model.explore import explore, run_large
 from tests.simulation.quorum_model.small import LONG, SHORT
 from tests.simulation.quorum_model.world import InvariantViolation
+from tests.simulation.search import NotReached, caught_within
 
 states, steps, seed = (int(number) for number in (*sys.argv[1:], "1000000", "1000000", "0")[:3])
 
@@ -28,13 +30,17 @@ except InvariantViolation as exc:
     sys.exit(str(exc))
 failed = False
 for breakage in breakages.CAUGHT:
-    caught = count_until_caught(breakage, breakage.within)
-    failed |= caught is None
-    print(f"{breakage}: {f'caught after {caught:,}' if caught else f'NOT CAUGHT in {breakage.within:,}'}", flush=True)
+    try:
+        trial = catch(breakage)
+    except NotReached as exc:
+        failed = True
+        print(f"NOT CAUGHT: {exc}", flush=True)
+    else:
+        print(f"{breakage}: caught by seed {trial.seed} after {trial.steps:,} steps", flush=True)
 rest = steps // 10  # these are slow, and not expected to be caught
 for breakage in breakages.SCRIPTED + breakages.NEVER_CAUGHT:
-    caught = count_until_caught(breakage, rest)
-    print(
-        f"{breakage}: {f'caught after {caught:,}' if caught else f'not caught, as expected, in {rest:,}'}", flush=True
-    )
+    if trial := caught_within(rest, functools.partial(try_seed, breakage)):
+        print(f"{breakage}: caught by seed {trial.seed}", flush=True)
+    else:
+        print(f"{breakage}: not caught, as expected, in {rest:,} steps", flush=True)
 sys.exit(failed)

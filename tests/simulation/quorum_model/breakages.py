@@ -1,6 +1,7 @@
 """Deliberately broken variants of each quorum rule, to show that the model checker catches them."""
 
 import contextlib
+import functools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -13,24 +14,25 @@ from tests.simulation.quorum_model import world
 from tests.simulation.quorum_model.explore import STEPS_PER_WORLD, LargeWorld, LeftBehind, SmallWorld, explore
 from tests.simulation.quorum_model.small import OVERTAKEN, RECREATE, RECREATE_AND_USE, THREE_CREATORS
 from tests.simulation.quorum_model.world import InvariantViolation, World
+from tests.simulation.search import Trial, find_violation
 
 _choice, _seen, _repaired, _propose, _accept = (
     rules._choice, rules._seen, rules._repaired, rules._propose, rules._accept,
 )  # fmt: skip
 _evaluate, _cells_to_take = rules.evaluate, rules._cells_to_take
 
+MAX_SMALL_STATES = 5_000
+MAX_SEEDS = 30_000
+"""How many large worlds may be needed to expose a breakage. For the rarest, one in several thousand does."""
+
 
 @dataclass(frozen=True)
 class Breakage:
-    """A set of patches that breaks one rule, and the number of states or steps `within` which it must be caught.
-
-    `where` is a small world, or the first seed for a series of large ones.
-    """
+    """A set of patches that breaks one rule. It is tried in the `small` world, or else in large ones."""
 
     what: str
-    within: int
     patches: tuple[tuple[Any, str, Any], ...] = field(repr=False)
-    where: SmallWorld | int = 0
+    small: SmallWorld | None = None
 
     @contextlib.contextmanager
     def __call__(self) -> Iterator[None]:
@@ -47,35 +49,34 @@ class Breakage:
         return self.what
 
 
-def count_until_caught(breakage: Breakage, limit: int) -> int | None:
-    """Return the states or steps needed to catch a breakage, or None if it is not caught within `limit`.
+def catch(breakage: Breakage) -> Trial:
+    """Return the first trial that exposes a breakage. Raises `NotReached` if there is none."""
+    if breakage.small:  # it has no randomness
+        return find_violation(breakage, functools.partial(_try_small_world, breakage, breakage.small), max_seeds=1)
+    return find_violation(breakage, functools.partial(try_seed, breakage), MAX_SEEDS)
 
-    For breakages that are not expected to be caught, only safety violations count, not `LeftBehind`.
-    """
-    count, seed = 0, breakage.where
 
-    def see(_: World) -> None:
-        nonlocal count
-        count += 1
+def try_seed(breakage: Breakage, seed: int) -> Trial:
+    """Play one large world with the rule broken. `LeftBehind` is no safety violation, and counts only in `CAUGHT`."""
+    with breakage():
+        large = LargeWorld(seed)
+        try:
+            large.run(STEPS_PER_WORLD)
+        except LeftBehind:
+            return Trial(seed, large.steps, is_caught=breakage in CAUGHT)
+        except InvariantViolation, AssertionError:
+            return Trial(seed, large.steps, is_caught=True)
+    return Trial(seed, large.steps, is_caught=False)
 
+
+def _try_small_world(breakage: Breakage, small: SmallWorld, seed: int) -> Trial:
+    states = list[World]()
     with breakage():
         try:
-            if isinstance(seed, SmallWorld):
-                explore(seed, limit, see)
-                return None
-            while count < limit:
-                large = LargeWorld(seed)
-                try:
-                    large.run(STEPS_PER_WORLD)
-                except LeftBehind:
-                    if breakage.within:
-                        raise
-                finally:
-                    count += large.steps
-                seed += 1
+            explore(small, MAX_SMALL_STATES, states.append)
         except InvariantViolation, AssertionError:
-            return max(count, 1)
-    return None
+            return Trial(seed, len(states), is_caught=True)
+    return Trial(seed, len(states), is_caught=False)
 
 
 def without_incarnations(snapshots: dict[int, Snapshot], members: Sequence[int]) -> bool:
@@ -443,91 +444,71 @@ def always_first(snapshots: Sequence[Any], needed: int) -> Any:
 
 
 REPAIR_KEEPS_INCARNATION = Breakage(
-    "a wiped server counts as soon as it is repaired", 5_000, ((rules, "_repaired", repaired_counts),), 6
+    "a wiped server counts as soon as it is repaired", ((rules, "_repaired", repaired_counts),)
 )
-PROMISE_UPDATES_SEEN = Breakage(
-    "a promise also updates seen", 20_000, ((rules, "_propose", prepare_updates_seen),), 4044
-)
+PROMISE_UPDATES_SEEN = Breakage("a promise also updates seen", ((rules, "_propose", prepare_updates_seen),))
 """Occurs once in several thousand worlds, so `test_quorum_rules.py` also scripts it."""
 
 CAUGHT = (
     PROMISE_UPDATES_SEEN,
     REPAIR_KEEPS_INCARNATION,
-    Breakage("incarnations are not compared", 20_000, ((rules, "is_consistent", without_incarnations),)),
-    Breakage(
-        "only the highest cell's seen is checked", 20_000, ((rules, "is_consistent", checks_highest_cell_only),), 230
-    ),
-    Breakage("a create overwrites an existing register", 5_000, ((rules, "create", create_anyway),), RECREATE_AND_USE),
-    Breakage(
-        "a minority decides that a register is lost", 5_000, ((rules, "evaluate", minority_declares_loss),), RECREATE
-    ),
-    Breakage("a create skips the hold phase", 5_000, ((rules, "create", create_without_hold),), THREE_CREATORS),
-    Breakage("a create holds only a majority", 5_000, ((rules, "create", create_holding_a_majority),), THREE_CREATORS),
-    Breakage("values are accepted without a promise", 5_000, ((rules, "_propose", skip_promise_phase),)),
-    Breakage("a minority of promises is enough", 5_000, ((rules, "_propose", accept_with_minority),)),
+    Breakage("incarnations are not compared", ((rules, "is_consistent", without_incarnations),)),
+    Breakage("only the highest cell's seen is checked", ((rules, "is_consistent", checks_highest_cell_only),)),
+    Breakage("a create overwrites an existing register", ((rules, "create", create_anyway),), RECREATE_AND_USE),
+    Breakage("a minority decides that a register is lost", ((rules, "evaluate", minority_declares_loss),), RECREATE),
+    Breakage("a create skips the hold phase", ((rules, "create", create_without_hold),), THREE_CREATORS),
+    Breakage("a create holds only a majority", ((rules, "create", create_holding_a_majority),), THREE_CREATORS),
+    Breakage("values are accepted without a promise", ((rules, "_propose", skip_promise_phase),)),
+    Breakage("a minority of promises is enough", ((rules, "_propose", accept_with_minority),)),
     Breakage(
         "the next ballot is used without being reserved",
-        20_000,
         ((rules, "_accept", promise_nothing), (rules, "swap", swap_unpromised)),
     ),
-    Breakage("a promised ballot is used twice", 5_000, ((rules, "swap", swap_promised_again),)),
-    Breakage(
-        "a ballot above the promised one is used without a promise", 5_000, ((rules, "swap", swap_above_promised),)
-    ),
-    Breakage("a new ballot is not above what was promised", 20_000, ((rules, "_propose", ballot_above_accepted),)),
-    Breakage("any value read counts as settled", 5_000, ((rules, "read_state", unsettled_read),)),
-    Breakage("the lowest ballot is the state", 5_000, ((rules, "_choice", lowest),)),
-    Breakage("a repair copies an unchosen value", 5_000, ((rules, "repair", repair_unsettled),)),
-    Breakage("seen is never updated", 20_000, ((rules, "_seen", seen_never_updated),)),
-    Breakage("versions are compared over a restart", 20_000, ((World, "comparable", True),), 169),
+    Breakage("a promised ballot is used twice", ((rules, "swap", swap_promised_again),)),
+    Breakage("a ballot above the promised one is used without a promise", ((rules, "swap", swap_above_promised),)),
+    Breakage("a new ballot is not above what was promised", ((rules, "_propose", ballot_above_accepted),)),
+    Breakage("any value read counts as settled", ((rules, "read_state", unsettled_read),)),
+    Breakage("the lowest ballot is the state", ((rules, "_choice", lowest),)),
+    Breakage("a repair copies an unchosen value", ((rules, "repair", repair_unsettled),)),
+    Breakage("seen is never updated", ((rules, "_seen", seen_never_updated),)),
+    Breakage("versions are compared over a restart", ((World, "comparable", True),)),
     Breakage(
         "a write that was overtaken counts as refused",
-        5_000,
         ((World, "overtaken", staticmethod(lambda _: rules.REFUSED)),),
         OVERTAKEN,
     ),
     Breakage(
         "a write that was overtaken gets the current version",
-        5_000,
         ((World, "overtaken", staticmethod(lambda version: version)),),
     ),
-    Breakage("an unknown outcome counts as refused", 5_000, ((rules, "_outcome", unknown_is_refused),)),
-    Breakage(
-        "every lineage counts as the first",
-        20_000,
-        ((rules, "_cells_to_take", always_first),),
-        105,
-    ),
+    Breakage("an unknown outcome counts as refused", ((rules, "_outcome", unknown_is_refused),)),
+    Breakage("every lineage counts as the first", ((rules, "_cells_to_take", always_first),)),
 )
 
 SCRIPTED = (
     Breakage(
         "a one-round renewal carries incarnations read after its promise",
-        0,
         ((rules, "repair", repair_promised), (rules, "swap", swap_with_newer_seen)),
     ),
     Breakage(
         "a cell keeps its incarnation when it changes its lineage",
-        0,
         ((rules, "_repaired", keep_incarnation), (rules, "create", keep_all_incarnations)),
     ),
-    Breakage("a create names incarnations that a server has not had yet", 0, ((rules, "create", create_in_one_round),)),
+    Breakage("a create names incarnations that a server has not had yet", ((rules, "create", create_in_one_round),)),
 )
 """Missed by random search in 400,000 steps. `test_quorum_rules.py` scripts a run that catches each."""
 
 NEVER_CAUGHT = (
     # Not needed for safety: an incarnation belongs to one lineage, so matching incarnations imply a shared lineage.
-    Breakage("lineages are not compared", 0, ((rules, "is_consistent", without_lineages),)),
+    Breakage("lineages are not compared", ((rules, "is_consistent", without_lineages),)),
     # Not needed for safety: the hold phase already protects chosen values. The rule lets a create succeed with a
     # majority instead of every server that responded.
-    Breakage("a create takes used cells although enough are unused", 0, ((rules, "_cells_to_take", take_all),)),
+    Breakage("a create takes used cells although enough are unused", ((rules, "_cells_to_take", take_all),)),
     # A read finds the highest ballot in the consistent set, so any later ballot is in a cell that does not count.
-    Breakage("a repair overwrites a later ballot", 0, ((rules, "_repaired", repair_overwrites),)),
+    Breakage("a repair overwrites a later ballot", ((rules, "_repaired", repair_overwrites),)),
     # At worst this loses a newly created register, which data loss can do too. No invariant is violated.
-    Breakage(
-        "a repair does not check whether the register has changed", 0, ((rules, "repair", repair_without_reread),)
-    ),
+    Breakage("a repair does not check whether the register has changed", ((rules, "repair", repair_without_reread),)),
     # A late response may reveal an incarnation newer than the proposal. The proof needs this rule, but no
     # counterexample is known.
-    Breakage("late responses change what a settle accepts", 0, ((rules, "settle", settle_with_late_responses),)),
+    Breakage("late responses change what a settle accepts", ((rules, "settle", settle_with_late_responses),)),
 )

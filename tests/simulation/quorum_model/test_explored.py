@@ -2,9 +2,10 @@
 
 import pytest
 
-from tests.simulation.quorum_model.breakages import CAUGHT, Breakage, count_until_caught
-from tests.simulation.quorum_model.explore import SmallWorld, explore, run_large
+from tests.simulation.quorum_model.breakages import CAUGHT, Breakage, catch
+from tests.simulation.quorum_model.explore import STEPS_PER_WORLD, LargeWorld, SmallWorld, explore
 from tests.simulation.quorum_model.small import SHORT
+from tests.simulation.search import Search
 
 
 @pytest.mark.parametrize("small", SHORT, ids=lambda small: small.name)
@@ -15,11 +16,13 @@ def test_invariants_hold_in_every_interleaving(small: SmallWorld) -> None:
 
 
 def test_invariants_hold_in_random_worlds() -> None:
-    totals = run_large(10_000, 29)
+    search = Search(lambda seed: LargeWorld(seed).run(STEPS_PER_WORLD))
+    search.reach("steps", lambda large: large.steps, 10_000)
     for outcome in ("create", "swap", "swap unknown", "stale swap unknown", "settle", "repair", "NoChoice", "NoQuorum"):
-        assert totals.get(outcome, 0) > 3, f"too few {outcome!r} outcomes for a meaningful check"
+        search.reach(outcome, lambda large, outcome=outcome: large.world.outcomes.get(outcome, 0), 4)
 
 
+@pytest.mark.timeout(0)  # its seeds bound it
 @pytest.mark.parametrize("breakage", CAUGHT, ids=str)
 def test_broken_rule_is_caught(breakage: Breakage) -> None:
-    assert count_until_caught(breakage, breakage.within), f"not caught in {breakage.within}"
+    assert catch(breakage).is_caught
