@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from politics import BadPolicy, Group, Retry, Scheduler, TokenWorker
+from politics import BadPolicy, Group, Retry, Scheduler, TokenWorker, resumable
 from politics.testing import FakeTerm
 from politics.worker.cron import ticks
 from politics.worker.cron.state import COVERED, FAILED, RAN, RUNNING, Tick, read_note
@@ -170,6 +170,37 @@ def test_each_entry_has_its_own(fake_clock):
     with jobs:
         fake_clock.advance(250)
     assert found == {"de": 3, "uk": 2}
+
+
+def test_resumable_job_continues_within_its_period(fake_clock):
+    """One event is created each second. The first process stops during the second tick, and a third tick fails."""
+    sent, failures = [], [150]
+
+    def events(term):
+        since = term.last_success or START
+        return range(int((since - START).total_seconds()) + 1, int((term.tick - START).total_seconds()) + 1)
+
+    def start():
+        jobs = Scheduler("shop")
+
+        @jobs.cron("* * * * *")
+        @resumable(events, key=int)
+        def sweep(event, term):
+            if event in failures:
+                raise OSError(failures.pop())
+            if not term.lost.wait(0.25):
+                sent.append(event)
+
+        jobs.start()
+        return jobs
+
+    first = start()
+    fake_clock.advance(127)
+    assert 60 < len(sent) < 120
+    first.stop()
+    start()
+    fake_clock.advance(150)
+    assert sent == [*range(1, 150), *range(121, 241)]
 
 
 def test_merge_keeps_it_when_a_later_record_lacks_it():
