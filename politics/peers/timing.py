@@ -31,6 +31,7 @@ class Timing(NamedTuple):
 REMEDIES = {
     "schedule": "the job runs on the schedule of whichever process leads. Deploy the same one everywhere",
     "lease_ttl": "there can be two leaders if the store loses its data. Stop the group to set one lease_ttl",
+    "job": "only the leader's job runs. Unless they are the same job, as after a rename, give each its own group",
 }
 """What a disagreement on each setting means, and what to do about it."""
 
@@ -52,9 +53,19 @@ def describe_jobs(schedules: Mapping[str, object]) -> str:
 
 def parse_timing(properties: Mapping[str, str]) -> Timing:
     """Read a peer's timing. A value that is not safe to display counts as not announced."""
-    announced = {name: properties.get(name, "") for name in Timing._fields}
-    safe = {name: text for name, text in announced.items() if _fits(text)}
-    return Timing(**safe)
+    return Timing(**{name: displayable(properties.get(name, "")) for name in Timing._fields})
+
+
+def displayable(text: str) -> str:
+    """Return an announced value, or an empty string if it is not safe to display."""
+    return text if _fits(text) else ""
+
+
+def shorten_job_name(name: str) -> str:
+    """Return the end of a job's name that fits into an announcement, in whole parts if possible."""
+    while not _fits(name) and "." in name:
+        name = name.partition(".")[2]
+    return name if _fits(name) else _checksum(name)
 
 
 class AnnouncedJob(NamedTuple):

@@ -15,6 +15,7 @@ from politics.health.verdict import Problem, Reason, Severity, worst_first, wors
 from politics.ops.status.incidents import HOUR
 from politics.ops.status.remedies import remedy
 from politics.ops.status.row import Row
+from politics.ops.status.summaries import describe_different_jobs
 from politics.ops.status.wording import iso_tick, iso_time
 
 
@@ -48,7 +49,8 @@ def check_problems(rows: Sequence[Row]) -> tuple[Status, str]:
     problems = worst_first(problem for row in rows for problem in row.problems)
     if not problems:
         text = _describe_healthy(rows[0]) if len(rows) == 1 else f"{len(rows)} groups are healthy."
-        return Status.OK, text
+        notes = [f"{row.group}: {jobs}." for row in rows if (jobs := describe_different_jobs(row))]
+        return Status.OK, _join_sentences(text, *_first_few(notes))
     worst = worst_level(problems)
 
     def rank(problem: Problem) -> tuple[int, bool]:

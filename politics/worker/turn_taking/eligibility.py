@@ -52,6 +52,9 @@ class Eligibility:
         self._clock = clock
         self._warn_after_seconds = SLOW_SECONDS
         self._errors = LogThrottle(log, clock)
+        self._refusals = LogThrottle(log, clock)
+        self.is_eligible = True
+        """The last answer. Any thread may read it."""
         if time_limit is not None:
             time_limit = max(time_limit, MIN_TIME_LIMIT_SECONDS)
         # `eligible` gets no term that could tell it to stop, so a grace period would not help. Nor would a restart,
@@ -95,8 +98,12 @@ class Eligibility:
                 raise
             if self._errors.due(safe_repr(exc)):
                 log.exception("%s: eligible failed, so this worker will not lead", self._worker.group)
+            self.is_eligible = False
             return False
         self._errors.clear()
+        if self.is_eligible and not eligible and self._refusals.due("not eligible"):
+            log.info("%s: this worker will not lead while its eligible() returns False", self._worker.group)
+        self.is_eligible = eligible
         return eligible
 
     def _log_release(self, outcome: Outcome) -> None:

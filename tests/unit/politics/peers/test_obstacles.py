@@ -1,7 +1,13 @@
 """What a member announces when it cannot lead."""
 
+import logging
+import uuid
+
 from election.observation import Observation
+from politics import TokenWorker
 from politics.peers.obstacles import CONFIRM_SECONDS, Obstacles, ObstacleTracker, parse_obstacles
+from politics.peers.peer import obstacles_of
+from tests.support.waiting import until
 
 FINE = Observation(None)
 DOWN = Observation(None, store_down=True)
@@ -30,3 +36,25 @@ def test_stuck_jobs_are_told_apart_and_fit_in_a_txt_string():
     assert obstacles.is_stuck_in("shop/bill")
     assert not obstacles.is_stuck_in("shop/mail")
     assert len(announced({f"shop/{number}": STUCK for number in range(100)})["stuck"]) < 240
+
+
+def test_worker_announces_and_logs_that_it_is_not_eligible(memcached, monkeypatch, caplog):
+    monkeypatch.setenv("POLITICS_HEARTBEAT", "0.2")
+    caplog.set_level(logging.INFO, "politics")
+    group = uuid.uuid4().hex
+
+    class Mailer(TokenWorker):
+        answer = staticmethod(lambda: True)
+
+        def eligible(self):
+            return self.answer()
+
+        def perform(self):
+            pass
+
+    options = {"group": group, "store": f"{memcached.url}?timeout=5", "schedule": "0 3 1 1 *", "lease_ttl": 1}
+    with Mailer(**options) as observer, Mailer(**options) as worker:
+        for answer, expected in [(bool, True), (lambda: True, False), (lambda: 1 / 0, True)]:
+            worker.answer = answer
+            until(lambda: [obstacles_of(peer).ineligible for peer in observer.peers()] == [expected])  # noqa: B023
+    assert any(group in record.message and "returns False" in record.message for record in caplog.records)
