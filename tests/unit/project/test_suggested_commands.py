@@ -8,33 +8,11 @@ import pytest
 from politics.cli import COMMANDS
 from tests.support.processes import ROOT
 
-COMMAND = re.compile(rf"(?<![\w./-])politics ({'|'.join(COMMANDS)}|\{{)(?!\w)")
-# File -> the commands that its messages only name. They have no arguments, so they cannot change the wrong store.
-MENTIONS = {
-    "discovery/registry/lending/own_loans.py": "borrow lookup",
-    "discovery/registry/transport.py": "doctor ring",
-    "election/locks/parent_lock.py": "lock",
-    "election/record.py": "forget",
-    "election/stores/default_store.py": "status",
-    "election/stores/kubernetes/session.py": "{",
-    "election/testing/scenario.py": "forget",
-    "politics/cli/__init__.py": "{",
-    "politics/cli/borrow.py": "services",
-    "politics/cli/demo/demo.py": "{ doctor",
-    "politics/cli/forget.py": "status",
-    "politics/cli/history.py": "status",
-    "politics/cli/jobs/operate.py": "status",
-    "politics/cli/jobs/work.py": "run",
-    "politics/cli/loading/overrides.py": "run",
-    "politics/cli/register.py": "register services",
-    "politics/cli/schedules.py": "run",
-    "politics/cli/services.py": "doctor",
-    "politics/cli/status.py": "services",
-    "politics/jobs/job.py": "work",
-    "politics/monitoring/metrics/families.py": "status",
-    "politics/ops/doctor/probe.py": "doctor",
-    "politics/worker/cron/job_list.py": "status pause",
-}
+COMMAND = re.compile(rf"(?<![\w./=-])politics ({'|'.join(COMMANDS)}|\{{)(?!\w)")
+MENTION = re.compile(r"(?<!see )(?<!check )`politics [a-z]+( --[a-z-]+)*`", re.IGNORECASE)
+"""Only names a command, as in "Shown by `politics services`". It has no argument that could go to the wrong store."""
+NOT_ADVICE = {"politics/cli/__init__.py", "politics/cli/demo/demo.py", "politics/ops/doctor/probe.py"}
+"""The version, the demo's own commands, and a key in the store."""
 
 pytestmark = pytest.mark.slow
 
@@ -52,13 +30,13 @@ def strings(source):
 
 
 def commands_in(source):
-    return {command for text in strings(source) for command in COMMAND.findall(text)}
+    return {command for text in strings(source) for command in COMMAND.findall(MENTION.sub("", text))}
 
 
 def test_no_message_builds_its_own_command():
     modules = [path for package in ("politics", "election", "discovery") for path in (ROOT / package).rglob("*.py")]
     sources = {path.relative_to(ROOT).as_posix(): path.read_text() for path in modules}
-    found = {name: commands_in(source) - {*MENTIONS.get(name, "").split()} for name, source in sources.items()}
+    found = {name: commands_in(source) for name, source in sources.items() if name not in NOT_ADVICE}
     assert {name: commands for name, commands in found.items() if commands} == {}, "use election.values.commands"
 
 
@@ -70,7 +48,12 @@ def test_dashboard_scripts_build_no_command():
 
 @pytest.mark.parametrize(
     "source",
-    ['f"Run `politics resume {name}`"', 'log.info("see politics resume %s", name)', 'f"politics {verb} x"'],
+    [
+        'f"Run `politics resume {name}`"',
+        '"See `politics status`"',
+        'log.info("see politics resume %s", name)',
+        'f"politics {verb} x"',
+    ],
 )
 def test_handmade_command_is_noticed(source):
     assert commands_in(f"print({source})")
