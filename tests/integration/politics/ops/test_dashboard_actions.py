@@ -19,6 +19,7 @@ from politics.ops.dashboard.parts import PageParts
 from politics.ops.dashboard.server import serving
 from politics.ops.dashboard.sources import MAX_DEAD_LETTERS
 from politics.ops.dashboard.timeline import History
+from tests.support.commands import politics
 from tests.support.dashboard import NARROW, NO_DISCOVERY, TOKEN, confirm, dashboard, group_of, queue, serve_rows
 from tests.support.overview import idle_job, row, run
 from tests.support.processes import running
@@ -138,8 +139,28 @@ def test_hand_over_is_refused_once_its_run_has_ended(shop, register, open_page, 
     expect(job.locator(".last")).to_contain_text("done")
     expect(job.locator(".state")).to_have_text("running")
     job.get_by_role("button", name="Hand over").click()
-    assert "Asked" in confirm(page)
+    assert re.fullmatch(r"Asked .* to hand over\.", confirm(page))
     expect(job.locator(".runs tr.interrupted")).to_have_count(1)
+
+
+@pytest.mark.parametrize("tool", ["dashboard", "command"])
+def test_hand_over_of_a_paused_job_says_that_its_run_is_not_rerun(shop, old_store, register, open_page, tool):
+    def is_running():
+        return export.status().leases[0].running
+
+    export = Group("shop/export", store=register)
+    export.trigger()
+    until(is_running)
+    export.pause()
+    if tool == "command":
+        assert "not be rerun" in politics("resign", "shop/export", "--store", old_store).out
+    else:
+        page = open_page()
+        expanded(page, "shop/export").get_by_role("button", name="Hand over").click()
+        expect(page.locator("#question")).to_contain_text("not be rerun")
+        assert "not be rerun" in confirm(page)
+    until(lambda: export.status().leases[0].work == "interrupted")
+    assert not is_running()
 
 
 def test_run_now_waits_for_a_worker_that_has_stopped(make_stage, old_store, open_page):
