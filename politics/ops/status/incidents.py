@@ -13,6 +13,8 @@ MIN_INCIDENT_SECONDS = 3.0
 """Shorter incidents are not listed. A graceful handover takes less than this."""
 MAX_INCIDENTS = 200
 """The limit for open incidents, and separately for resolved ones."""
+MAX_LISTED_OUTAGES = 20
+"""How many resolved incidents of the store itself are listed with their own times. Earlier ones are only counted."""
 QUOTING_KINDS = ("failed", "failing", "retrying", "shards", "unhealthy")
 """The kinds whose text ends with a job's error or another cause. In the others, advice follows the first sentence."""
 FAILURE_KINDS = ("failing", "failed", "retrying")
@@ -110,7 +112,7 @@ class IncidentLog:
     ongoing: dict[str, dict[str, Incident]] = field(default_factory=dict)
     """Open incidents, by group or queue and then by kind."""
     past: deque[Incident] = field(default_factory=lambda: deque(maxlen=MAX_INCIDENTS))
-    """The latest resolved incident of each group and kind, oldest first."""
+    """The latest resolved incident of each group and kind, and those of the store itself, oldest first."""
     _undecided: dict[str, Incident] = field(default_factory=dict)
     """The failures whose job is running again, by group. They are listed as resolved, and reopened if it fails too."""
     _first_poll: float | None = None
@@ -175,12 +177,13 @@ class IncidentLog:
 
     def _add_resolved(self, incident: Incident) -> None:
         """Count a repeated incident instead of listing it again, so that one flaky job cannot push out the others."""
-        earlier = next((item for item in self.past if _cause(item) == _cause(incident)), None)
-        if earlier:
-            self.past.remove(earlier)
-            times = (*earlier.repeats, earlier.until or earlier.seen)
-            incident.repeats = _not_before(times, incident.seen - HOUR)
         self.past.append(incident)
+        alike = [item for item in self.past if _cause(item) == _cause(incident)]
+        limit = 1 if incident.about else MAX_LISTED_OUTAGES
+        if len(alike) > limit:
+            oldest, successor = alike[:2]
+            self.past.remove(oldest)
+            successor.repeats = _not_before((*oldest.repeats, oldest.until or oldest.seen), incident.seen - HOUR)
 
     def open_problems(self, about: str) -> Problems:
         """Return the open incidents of a group, in the form that `update` needs to keep them open."""

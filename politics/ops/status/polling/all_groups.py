@@ -5,7 +5,6 @@ from collections.abc import Callable, Set
 from dataclasses import dataclass
 
 from election import Register, StoreUnavailable
-from politics.health.status import JobKind
 from politics.health.verdict import Severity, worst_level
 from politics.ops.status.polling.listing import Listing
 from politics.ops.status.polling.snapshot import PollCache
@@ -61,7 +60,7 @@ class AllGroups:
         self._seen_at: dict[str, float] = {}
         """When each group last had a record. During an outage, a known group is assumed to still have one."""
         self._unused: set[str] = set()
-        """The leases that were unused, or free locks, when they were last read. `_remember` sets it for the next poll.
+        """The leases that nobody would have missed when they were last read. `_remember` sets it for the next poll.
 
         If that poll finds one of them without a record, it was forgotten or lost. Nobody needs it, so it has no row.
         """
@@ -136,7 +135,7 @@ class AllGroups:
         # An outage says nothing about a group: an unused one stays unused, and a known one stays known.
         unreachable = {row.group for row in rows if row.store_error}
         unused_before_outage = self._unused & unreachable
-        self._unused = {row.group for row in rows if not importance(row) or _is_free_lock(row)} | unused_before_outage
+        self._unused = {row.group for row in rows if not row.would_be_missed} | unused_before_outage
         for row in rows:
             if row.is_entry and not row.problems:  # during an outage, thousands would crowd out the other groups
                 continue
@@ -145,10 +144,6 @@ class AllGroups:
             if is_found or was_found_before_outage:
                 self._seen_at[row.group] = now
         self._seen_at = {group: seen for group, seen in self._seen_at.items() if now - seen < REMEMBER_GROUP_SECONDS}
-
-
-def _is_free_lock(row: Row) -> bool:
-    return row.lease.kind is JobKind.LOCK and not (row.lease.leader or row.shards or row.problems)
 
 
 def _rank(row: Row) -> tuple[int, int, float]:

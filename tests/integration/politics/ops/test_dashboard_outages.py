@@ -12,6 +12,7 @@ import pytest
 from playwright.sync_api import expect
 
 from discovery import Registry
+from politics.health.verdict import LATE_AFTER_SECONDS
 from politics.jobs import Queue
 from politics.ops.status.incidents import MIN_INCIDENT_SECONDS
 from tests.support.dashboard import NO_DISCOVERY, dashboard, group_of
@@ -34,6 +35,13 @@ jobs = Scheduler(sys.argv[2], store=sys.argv[1], lease_ttl=5)
 jobs.every(2, name="often")(lambda: None)
 jobs.cron("0 3 1 1 *", name="rarely")(lambda: None)
 jobs.run()
+"""
+SERVICE = """
+import threading
+from politics import run_while_leading
+
+stopped = threading.Event()
+run_while_leading("catalog", stopped.wait, stopped.set, lease_ttl=5)
 """
 READ_PAGE = """() => {
     const isGray = (at) => at !== null && (getComputedStyle(at).filter !== "none" || isGray(at.parentElement));
@@ -149,6 +157,24 @@ def test_stopped_scheduler_stays_an_incident_when_the_store_loses_its_records(ow
         expect(page.locator("#now")).to_contain_text("stopped")
         assert "stopped" not in page.inner_text("#past")
         assert page.inner_text("#headline") != ALL_CLEAR
+
+
+@pytest.mark.timeout(240)
+def test_stopped_service_stays_one_problem_when_the_store_loses_its_records(own_memcached, visit):
+    environment = {"POLITICS_STORE": own_memcached.url, **NO_DISCOVERY}
+    with dashboard("--port", 0, **environment) as (_, url):
+        page = visit(url)
+        headline = page.locator("#headline")
+        with running(sys.executable, "-c", SERVICE, env=environment) as service:
+            expect(group_of(page, "catalog").locator(".state")).to_have_text("active")
+            assert service.stop() == 0
+        expect(headline).to_have_text("catalog has no leader.", timeout=1000 * (LATE_AFTER_SECONDS + DEADLINE))
+        own_memcached.restart()
+        expect(group_of(page, "catalog").locator(".state")).to_have_text("unknown")
+        page.wait_for_timeout(1000 * AFTERMATH_SECONDS)
+        assert headline.inner_text() == "catalog has no leader."
+        with running(sys.executable, "-c", SERVICE, env=environment):
+            expect(headline).to_have_text(ALL_CLEAR)
 
 
 def test_queue_counts_are_stale_while_their_database_is_out(old_store, visit, tmp_path):
