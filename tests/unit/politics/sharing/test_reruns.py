@@ -16,6 +16,7 @@ import pytest
 from election import BadPolicy, look
 from election.stores.memory import MemoryRegister
 from politics import FeedIncomplete, feed, items, lines, rows
+from politics.sharing.feeds.sources import Source
 from tests.support.feeds import drained
 from tests.support.waiting import DEADLINE, until
 
@@ -181,16 +182,52 @@ def test_feed_succeeds_although_its_source_exits_once_it_is_drained(store):
 @pytest.mark.parametrize("first", ["a", ""])
 @pytest.mark.parametrize("wrap", [iter, enumerate, itertools.chain], ids=["generator", "enumerate", "chain"])
 @pytest.mark.parametrize("is_function", [False, True])
-def test_generator_is_never_read_to_compare_it(store, first, wrap, is_function):
+def test_generator_is_refused_an_hour_later_without_being_read(store, first, wrap, is_function):
     def take():
         while spool:
             yield spool.pop()
 
     finish(store, [*first])
-    age(store, minutes=61)
     spool = [*"xyz"]
-    assert finish(store, (lambda: wrap(take())) if is_function else wrap(take())) == []
+    source = (lambda: wrap(take())) if is_function else wrap(take())
+    age(store, minutes=59)
+    assert finish(store, source) == []
+    age(store, minutes=2)
+    with pytest.raises(BadPolicy, match="own name"):
+        finish(store, source)
     assert spool == [*"xyz"]
+
+
+class Letters(Source):
+    def begin(self, position):
+        yield from [("x", 1), ("y", 2)][position:]
+
+
+class Inbox:
+    def __iter__(self):
+        yield from "xy"
+
+
+def unreachable():
+    raise ConnectionError("the database is down")
+
+
+@pytest.mark.parametrize("source", [Letters(), Inbox(), unreachable], ids=["custom", "iterable", "failing"])
+def test_source_that_cannot_be_compared_does_not_pass_for_the_finished_one(store, source):
+    finish(store, ["a"])
+    age(store, minutes=61)
+    with pytest.raises(BadPolicy, match="may have new items"):
+        finish(store, source)
+
+
+@pytest.mark.parametrize("make", [as_lines, as_rows])
+def test_deleted_input_of_a_finished_feed_is_no_new_batch(store, make):
+    source = make("ab", None)
+    finish(store, source)
+    age(store, minutes=61)
+    for name in ("orders.txt", "shop.db"):
+        Path(name).unlink(missing_ok=True)
+    assert finish(store, source) == []
 
 
 def test_repaired_source_of_a_feed_with_dead_letters_is_no_new_batch(store):
