@@ -4,6 +4,7 @@ import re
 
 UNESCAPED_PASSWORD_HINT = "percent-encode special characters in the password: %25 %3A %2F %40 %3F %23 for % : / @ ? #"
 NOT_A_URL_HINT = "expected a URL, with any password percent-encoded, as in postgresql://user:password@host/database"
+MASKED_PASSWORD_HINT = "*** only stands for the password, which messages hide. Write the real password in its place"
 
 PASSWORD_KEY = re.compile(
     r"""(?:password|passwd|passphrase|(?<!by)(?<!com)pass|pwd|secret|token|(?<![a-z])auth"""
@@ -39,9 +40,16 @@ def redacted(url: object) -> object:
     return shown + text[position:]
 
 
+def has_masked_password(url: str) -> bool:
+    """Return whether a password is `***`, as in a URL that was pasted from a message, or SQLAlchemy's `str(url)`."""
+    return any(url[start:end].partition("&")[0] == "***" for start, end in _password_spans(url))
+
+
 def describe_url_error(url: object, exc: Exception) -> object:
     """Return `exc`, or generic advice if `exc` might quote a misparsed fragment of the password."""
     text = url if isinstance(url, str) else repr(url)
+    if _SCHEME.match(text) and has_masked_password(text):
+        return MASKED_PASSWORD_HINT
     for start, end in _password_spans(text):
         if not _SCHEME.match(text):
             return NOT_A_URL_HINT

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from sqlalchemy import make_url
 
 from election import BadStoreURL, open_register
 from election.stores.local import local_file_url
@@ -107,3 +108,43 @@ def test_mount_point_may_have_a_space(monkeypatch):
     monkeypatch.setattr("sys.platform", "linux")
     monkeypatch.setattr(Path, "read_bytes", lambda _path: mounts)
     assert file_system.filesystem_of(Path("/mnt/our files/leases.db")) == "cifs"
+
+
+@pytest.mark.parametrize("use", [open_register, Queue])
+@pytest.mark.parametrize("path", ["aufträge.db", "büro/app.db", "我们/50%.db"])
+def test_sqlite_path_that_sqlalchemy_has_encoded_is_refused(use, path, tmp_path):
+    url = f"sqlite:///{tmp_path}/{path}"
+    with pytest.raises(BadStoreURL, match="percent-encoded") as caught:
+        use(str(make_url(url)))
+    assert url in str(caught.value)
+    assert not any(tmp_path.iterdir())
+    use(url).close()
+
+
+@pytest.mark.parametrize("use", [open_register, Queue])
+def test_encoded_name_opens_if_it_exists(use, tmp_path):
+    (tmp_path / "fix%2Flogin").mkdir()
+    (tmp_path / "a%20b.db").touch()
+    for path in ("fix%2Flogin/new.db", "a%20b.db"):
+        use(f"sqlite:///{tmp_path}/{path}").close()
+
+
+@pytest.mark.parametrize(
+    ("use", "url"),
+    [
+        (open_register, "redis://:***@localhost"),
+        (open_register, "redis://***@localhost"),
+        (open_register, "redis+unix:///run/redis.sock?password=***&db=1"),
+        (open_register, "redis+sentinel://a,b,c/mymaster?sentinel_password=***"),
+        (open_register, "memcached://app:***@a,b"),
+        (open_register, "etcd://app:***@localhost"),
+        (open_register, "postgresql://localhost/app?password=***&application_name=web"),
+        (Queue, "postgresql+psycopg://app:***@localhost/app"),
+        (Queue, "mysql://app:***@localhost/app"),
+    ],
+)
+def test_masked_password_is_refused(use, url):
+    with pytest.raises(BadStoreURL, match="real password"):
+        use(url)
+    for password in ("%2A%2A%2A", "a***", "****"):
+        use(url.replace("***", password)).close()
