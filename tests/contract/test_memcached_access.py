@@ -22,7 +22,7 @@ from politics.ops.doctor.memcached import check_memcached_server
 from tests.support.certificates import make_certificates
 from tests.support.forks import in_fork
 from tests.support.processes import running
-from tests.support.registers import client, read_data, retry_until_available
+from tests.support.registers import client, read_data, read_error, retry_until_available
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.memcached_proxy import MemcachedProxy
 from tests.support.servers.proxy import Proxy
@@ -399,3 +399,10 @@ def test_requests_longer_than_a_tls_record_are_answered(tls: tuple[str, ...], di
             version = register.swap("long", b"x" * size, version)
             assert version is not None
         assert register.versions([f"{number:0>79}" for number in range(1024)]) == [None] * 1024
+
+
+@pytest.mark.parametrize("url", ["memcached://{}", "memcached://app:secret@{}"])
+def test_server_that_speaks_only_the_binary_protocol_of_sasl_is_named(url: str) -> None:
+    """`-S` implies `-B binary`, and not every build of memcached has it."""
+    with RestrictedMemcached("-B", "binary") as server, client(url.format(server.address)) as register:
+        assert "SASL" in str(read_error(register))
