@@ -35,3 +35,11 @@ def test_old_driver_gets_an_install_hint(install, store):
 def test_versions_are_compared_as_numbers(install, version):
     install("kazoo", version)
     assert install_hints._outdated("zookeeper") == ""
+
+
+@pytest.mark.parametrize("package", ["redis", "politics"])
+def test_store_opens_if_metadata_was_stripped(install, tmp_path, package):
+    install(package, "0.1")
+    metadata = tmp_path / f"{package}-0.1.dist-info" / "METADATA"
+    metadata.rename(metadata.with_name("RECORD"))
+    open_register("redis://localhost").close()
