@@ -9,8 +9,9 @@ from typing import Any
 
 from election.clock import uptime
 from election.runtime.signals import DUPLICATE_SIGNAL_SECONDS, restore_in_children
+from election.stores.connections.idle_connection import is_readable
 
-_MAX_SOCKET_TIMEOUT_SECONDS = 3600.0  # a socket rejects an infinite timeout
+_MAX_WAIT_SECONDS = 3600.0  # a selector rejects an infinite timeout
 _active_queues: list["SignalQueue"] = []
 """The queues that currently handle signals, outermost first."""
 
@@ -60,8 +61,8 @@ class SignalQueue:
             remaining = deadline - uptime()
             if remaining <= 0:
                 raise queue.Empty
-            self._reader.settimeout(min(remaining, _MAX_SOCKET_TIMEOUT_SECONDS))
-            with contextlib.suppress(TimeoutError):
+            # A socket's own timeout would look like the `TimeoutError` that an application's handler may raise here.
+            if is_readable(self._reader, min(remaining, _MAX_WAIT_SECONDS)):
                 self._reader.recv(4096)
 
     def __enter__(self) -> "SignalQueue":

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from discovery.remote.framing import MessageSocket
 from discovery.remote.protocol import Message
+from election.runtime.signals import is_from_signal_handler
 
 
 @dataclass(kw_only=True)
@@ -56,7 +57,9 @@ class GreetingWait:
         while True:
             try:
                 result = step(timeout)
-            except TimeoutError:
+            except TimeoutError as error:
+                if is_from_signal_handler(error):
+                    raise
                 now = self.clock()
                 silence = self.silence()
                 if silence >= self.max_silence or self.fail_over():

@@ -3,12 +3,23 @@
 import os
 import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
+from election.runtime.callables import is_raised_in
 from election.runtime.forks import call_after_fork
 
 DUPLICATE_SIGNAL_SECONDS = 1.0
 """The same signal within this time counts once, because a service manager and `uv run` may both send it."""
+
+
+def handlers_of(numbers: Iterable[int]) -> list[Callable[..., object]]:
+    """Return the Python functions that handle these signals."""
+    return [handler for handler in map(signal.getsignal, numbers) if callable(handler)]
+
+
+def is_from_signal_handler(error: BaseException) -> bool:
+    """Return whether an installed signal handler has raised the error, inside whatever code it interrupted."""
+    return is_raised_in(error, handlers_of(signal.valid_signals()))
 
 
 def restore_in_children(handled: Callable[[], set[int]], restore: Callable[[], object]) -> None:

@@ -12,12 +12,14 @@ import contextvars
 import functools
 import signal
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from typing import Any
 
 from election.clock import uptime
+from election.runtime.callables import is_raised_in
 from election.runtime.forks import fork_detector
+from election.runtime.signals import handlers_of, is_from_signal_handler
 from politics.runtime.async_jobs.deferred_cancellation import DeferredCancellation
 from politics.runtime.async_jobs.event_loop import (
     CLOSE_TIMEOUT_SECONDS,
@@ -28,7 +30,6 @@ from politics.runtime.async_jobs.event_loop import (
     call_soon,
 )
 from politics.runtime.async_jobs.loop_probe import LoopProbe, has_ended
-from politics.runtime.async_jobs.task_internals import is_raised_in
 from politics.runtime.life_cycle import LifeCycle, current_life_cycle
 from politics.runtime.run.error_text import causes_of
 from politics.runtime.run.outcome import LoopEnded
@@ -152,7 +153,7 @@ class ApplicationLoop(JobLoop):
         """
         life_cycle = current_life_cycle()
         self._calls[call] = life_cycle
-        earlier_handlers = _handlers_of([signal.SIGTERM, signal.SIGINT])  # one may replace itself before it exits
+        earlier_handlers = handlers_of([signal.SIGTERM, signal.SIGINT])  # one may replace itself before it exits
         try:
             self._run_to_end(call)
             return self._result_of(call, earlier_handlers)
@@ -182,7 +183,7 @@ class ApplicationLoop(JobLoop):
         if self._thread is not threading.main_thread():  # only that thread runs signal handlers
             return False
         if isinstance(error, SystemExit):
-            return is_raised_in(error, earlier_handlers + _handlers_of(signal.valid_signals()))
+            return is_raised_in(error, earlier_handlers) or is_from_signal_handler(error)
         return isinstance(error, KeyboardInterrupt)
 
     def _run_to_end(self, call: LoopCall) -> None:
@@ -207,10 +208,6 @@ class ApplicationLoop(JobLoop):
             if uptime() >= deadline:
                 return False
         return True
-
-
-def _handlers_of(numbers: Iterable[int]) -> list[Callable[..., object]]:
-    return [handler for handler in map(signal.getsignal, numbers) if callable(handler)]
 
 
 def _raise(error: BaseException) -> None:

@@ -12,7 +12,6 @@ from contextvars import Context
 from types import FrameType
 from typing import Any
 
-from election.runtime.callables import innermost
 from politics.runtime.run.stack import MONITORING_PACKAGES, package_of
 
 Task = asyncio.Task[Any]
@@ -91,12 +90,6 @@ def frames_of_task(task: Task) -> list[FrameType]:
 def frames_of_error(error: BaseException) -> list[FrameType]:
     """Return the frames that an error has passed through."""
     return _without_wrappers([frame for frame, _line in traceback.walk_tb(error.__traceback__)])
-
-
-def is_raised_in(error: BaseException, functions: list[Callable[..., object]]) -> bool:
-    """Return whether the error has passed through one of these functions."""
-    codes = {getattr(innermost(function), "__code__", None) for function in functions}
-    return any(frame.f_code in codes for frame, _line in traceback.walk_tb(error.__traceback__))
 
 
 def _without_wrappers(frames: list[FrameType]) -> list[FrameType]:

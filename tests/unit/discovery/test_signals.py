@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from discovery.signals import SignalQueue, StopRequest
+from tests.support.alarms import Alarm, alarm_soon
 from tests.support.waiting import DEADLINE
 
 
@@ -126,3 +127,8 @@ def test_same_signal_within_a_second_is_a_duplicate_except_ctrl_c(monkeypatch, f
     request = StopRequest(first)
     monkeypatch.setattr("discovery.signals.uptime", lambda: seconds)
     assert request.is_duplicate(second) is is_duplicate
+
+
+def test_timeout_error_of_the_applications_handler_ends_the_wait() -> None:
+    with SignalQueue(signal.SIGUSR2) as signals, pytest.raises(Alarm), alarm_soon():
+        signals.get(DEADLINE)
