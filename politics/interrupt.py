@@ -6,13 +6,13 @@ import sys
 from typing import NoReturn
 
 
-def exit_interrupted() -> NoReturn:
-    """Exit with 130, except that `lock` and `borrow` die of SIGINT in a terminal's foreground.
+def exit_interrupted(command: str | None) -> NoReturn:
+    """Exit with 130, except that the commands `lock` and `borrow` die of SIGINT in a terminal's foreground.
 
     There the signal can have been a Ctrl-C, which the calling script has received too. bash then stops only if we die
     of it. Otherwise it would run its next step, although COMMAND has not run.
     """
-    guards_a_command = sys.argv[1:2] in (["lock"], ["borrow"])
+    guards_a_command = command in ("lock", "borrow")
     if guards_a_command and _is_in_foreground():
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.raise_signal(signal.SIGINT)  # a container's first process survives it

@@ -21,6 +21,7 @@ from election.lease import reject_fast_failover
 from election.record import Record, State
 from election.retries import LogThrottle
 from election.rules import View
+from election.stores.urls.secret_url import hide_passwords
 from election.term import Note
 from election.values.durations import Duration
 from politics.leading.leader_loop import LeaderLoop, Options
@@ -82,6 +83,7 @@ class Shared[T]:
         grace: Duration = 10.0,
         **options: Unpack[Options],
     ) -> None:
+        hide_passwords(options)
         check_plain_callables(repr(name), [("server", server)])
         reject_fast_failover(options.get("fast_failover"), "Shared")
         self._factory = server

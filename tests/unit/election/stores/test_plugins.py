@@ -151,3 +151,13 @@ def test_urls_that_differ_in_an_option_are_two_stores(url):
     assert origin_of(one).public_url != origin_of(two).public_url  # it names the marks of fast failover
     peers = [Peer("mailer", "id", "web1", 1, store.identity(), store_url=public_url(store)) for store in (one, two)]
     assert not have_one_url(peers)
+
+
+def test_url_that_was_pasted_from_a_message_is_refused(url):
+    with pytest.raises(BadStoreURL, match="real password"):
+        open_register(address_of(open_register(url)))
+
+
+def test_plugin_opens_if_its_metadata_was_stripped(url, tmp_path):
+    (tmp_path / "acme-1.0.dist-info" / "METADATA").unlink()
+    assert open_register(url).read("unused") is None

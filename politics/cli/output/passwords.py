@@ -1,0 +1,65 @@
+"""Keeps a store's password on the command line out of messages, and out of what an error tracker reports."""
+
+import shlex
+import sys
+from typing import Any
+
+import typer
+
+lazy from election.stores.adapters import ADAPTERS
+lazy from election.stores.plugins import installed_plugins
+lazy from election.stores.urls.passwords import redacted
+lazy from election.stores.urls.plugin_urls import shown_url
+lazy from election.stores.urls.schemes import split_scheme
+lazy from election.stores.urls.secret_url import hide_password
+
+_STORE_OPTIONS = ("--store", "--database", "--jobs")
+_PASSED_ON = ("-- COMMAND", "ARG")
+"""The metavars of arguments that are meant for another program."""
+_WORDS_KEY = "politics.words"
+
+
+def take_command_line(ctx: Any, words: list[str]) -> None:
+    """Hide the passwords in `words`, which the parser is about to read, and remove our arguments from `sys.argv`.
+
+    A job's `argparse` would read them there, and Sentry sends `sys.argv` with every event.
+    """
+    del sys.argv[1:]
+    words[:] = [hide_password(word) if "://" in word else word for word in words]
+    ctx.meta[_WORDS_KEY] = words.copy()
+
+
+def protect_parameters(ctx: Any) -> None:
+    """Hide the passwords in a command's parsed parameters.
+
+    Raises:
+        typer.BadParameter: a store URL with a password is in the place of a name, which we would print and store.
+    """
+    store_options = [param.opts[0] for param in ctx.command.params if param.opts[0] in _STORE_OPTIONS]
+    advice = f". Write {store_options[0]} before the URL" if store_options else ""
+    for param in ctx.command.params:
+        flag = param.opts[0]
+        value = ctx.params.get(param.name)
+        if flag in _STORE_OPTIONS:
+            ctx.params[param.name] = hide_password(value)
+        elif param.metavar not in _PASSED_ON and _has_store_login(value):
+            name = flag if flag.startswith("-") else param.metavar
+            raise typer.BadParameter(f"{name} must not be a store's URL with a password{advice}")
+
+
+def _has_store_login(value: object) -> bool:
+    words = value if isinstance(value, list | tuple) else [value]
+    urls = [word for word in words if isinstance(word, str) and "://" in word and redacted(word) != word]
+    schemes = {split_scheme(url)[0] for url in urls}
+    return bool(schemes) and not schemes.isdisjoint([*ADAPTERS, *(plugin.name for plugin in installed_plugins())])
+
+
+def usage_message(ctx: Any, error: Any) -> str:
+    """Return the text of a usage error, with `***` for the secrets in the arguments that it quotes."""
+    message: str = error.format_message()
+    for word in sorted(ctx.meta.get(_WORDS_KEY, ()), key=len, reverse=True):
+        value = str(word.partition("=")[2] if word.startswith("--") else word)
+        shown = str(shown_url(value))
+        for spell in (repr, shlex.quote, str):
+            message = message.replace(spell(value), spell(shown))
+    return message

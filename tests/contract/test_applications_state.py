@@ -1,0 +1,65 @@
+"""A store and its driver leave the application's random numbers, signal handlers and exceptions alone."""
+
+import contextlib
+import random
+import traceback
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from election import StoreUnavailable, open_register
+from politics import Lock
+from politics.jobs import Queue
+from tests.contract.conftest import Stores, each_store, with_a_server
+from tests.support.alarms import Alarm, alarm_soon
+from tests.support.processes import free_port
+from tests.support.waiting import DEADLINE
+
+
+@each_store(lambda _: True)
+def test_driver_does_not_draw_from_the_applications_generator(stores: Stores, name: str) -> None:
+    state = random.getstate()
+    register = stores.client()
+    register.read(name)
+    register.swap(name, b"one", None)
+    assert random.getstate() == state
+
+
+@with_a_server
+def test_timeout_of_a_signal_handler_is_not_taken_for_an_outage(stores: Stores, name: str) -> None:
+    assert stores.server
+    with (
+        contextlib.closing(open_register(stores.through(timeout=DEADLINE))) as register,
+        contextlib.ExitStack() as stack,
+    ):
+        register.read(name)
+        stores.server.freeze()
+        stack.callback(stores.server.thaw)
+        with pytest.raises(Alarm), alarm_soon():
+            Lock(name, store=register).acquire(timeout=0)
+
+
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=pytest.mark.xdist_group(kind)) for kind in ("postgresql", "mysql")]
+)
+def test_timeout_of_a_signal_handler_passes_through_the_queue(kind: str, server_of: Callable[[str], Any]) -> None:
+    server = server_of(kind)
+    with contextlib.closing(Queue(server.url)) as queue, contextlib.ExitStack() as stack:
+        server.freeze()
+        stack.callback(server.thaw)
+        with pytest.raises(Alarm), alarm_soon():
+            queue.put("letter")
+
+
+def test_error_that_the_caller_is_handling_keeps_its_variables() -> None:
+    def charge(customer: str) -> None:
+        raise KeyError(customer)
+
+    try:
+        charge("Alice")
+    except KeyError as error:
+        with pytest.raises(StoreUnavailable):
+            open_register(f"redis://127.0.0.1:{free_port()}").read("stock")
+        *_, (frame, _line) = traceback.walk_tb(error.__traceback__)
+    assert frame.f_locals == {"customer": "Alice"}
