@@ -22,6 +22,8 @@ FAMILIES = {
     "politics_problem": ("gauge", "1 for each current problem, by reason"),
     "politics_consecutive_failures": ("gauge", "Failed runs in a row, on any worker"),
     "politics_last_success_timestamp_seconds": ("gauge", "Unix time of the last successful run on any worker, or 0"),
+    "politics_run_items": ("gauge", "Items in a resumable job's latest run, until it has succeeded"),
+    "politics_run_items_done": ("gauge", "How many of those items are done, on any worker"),
     "politics_group_info": ("gauge", "1 for the worker or scheduler that this job or shard belongs to"),
     "politics_store_info": ("gauge", "1 for the identity of the store that this process uses"),
     "politics_is_leader": ("gauge", "1 while this process holds a valid lease"),

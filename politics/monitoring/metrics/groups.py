@@ -140,6 +140,9 @@ class Metrics:
             yield Sample("politics_status", group, worst_level(report.problems).value)
             yield Sample("politics_consecutive_failures", group, report.status.failures.count)
             yield Sample("politics_last_success_timestamp_seconds", group, report.status.succeeded)
+            if progress := report.status.progress:
+                yield Sample("politics_run_items", group, progress.total)
+                yield Sample("politics_run_items_done", group, progress.done)
             for problem in report.problems:
                 yield Sample("politics_problem", {**group, "reason": problem.reason.value}, 1)
         if self.store_identity and self.store_reachable:  # a store may come back with another identity

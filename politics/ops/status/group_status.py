@@ -20,6 +20,7 @@ class GroupStatus:
         name: the name that was asked for.
         problems: what is wrong, most severe first. Each has a `reason`, a `text`, and its job's name in `about`.
         leases: the details of each job or shard, such as its `name`, `leader`, `running` and `paused`.
+            Its `progress` has the `done` and `total` items of a `resumable` job's unfinished run, or is None.
     """
 
     name: str

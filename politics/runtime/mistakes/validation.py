@@ -8,6 +8,7 @@ from election import BadPolicy
 from election.runtime.callables import signature
 from election.runtime.greenlets import in_event_loop
 from election.values.durations import YEAR_SECONDS, to_seconds
+from politics.runtime.run.resumable_job import check_resumable, reject_resumable
 from politics.runtime.run.term_parameter import accepting_term, check_term_parameter, is_async
 
 METHODS = ("perform", "eligible", "on_elected", "on_lost", "on_event")
@@ -18,7 +19,9 @@ _GENERATORS = (
 )
 
 
-def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] = METHODS) -> Any:
+def check_job(
+    worker: Any, base: Any, work: Any = None, methods: Sequence[str] = METHODS, *, can_resume: bool = False
+) -> Any:
     """Check that a worker can start, and return its job: `work`, or else its `perform` method.
 
     Args:
@@ -26,6 +29,7 @@ def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] =
         base: the library class. The job must accept the arguments of its `perform`, or all but the term.
         work: the function passed to `process` or `start`, if any.
         methods: the methods that may be overridden.
+        can_resume: whether the job may be `resumable`.
 
     Raises:
         BadPolicy: the worker has no job, or its job or a hook cannot be called.
@@ -38,7 +42,8 @@ def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] =
         label = "the job"
         job = work
     hooks = [(method, getattr(worker, method)) for method in methods if method != "perform"]
-    check_plain_callables(name, [*hooks, (label, job)], work=label)
+    check_plain_callables(name, [*hooks, (label, job)], work=label, can_resume=can_resume)
+    check_resumable(job)
     _self, *arguments = signature(base.perform).parameters
     call = f"perform({', '.join(arguments)})"
     if work is None and type(worker).perform is base.perform:
@@ -53,13 +58,16 @@ def check_job(worker: Any, base: Any, work: Any = None, methods: Sequence[str] =
     return checked
 
 
-def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], work: str = "") -> None:
-    """Reject generator functions and async functions, because calling them runs nothing.
+def check_plain_callables(
+    owner: str, functions: Iterable[tuple[str, Any]], work: str = "", *, can_resume: bool = False
+) -> None:
+    """Reject generator functions, async functions and resumable jobs, because a plain call does not run them.
 
     Args:
         owner: the object that has these functions, as named in the message.
         functions: (name, function) pairs.
         work: the name of the one function that is awaited, and so may be async.
+        can_resume: whether that one may be resumable too.
 
     Raises:
         BadPolicy: a function would not run.
@@ -71,6 +79,8 @@ def check_plain_callables(owner: str, functions: Iterable[tuple[str, object]], w
                     raise BadPolicy(f"{name} of {owner} is {description}, so calling it runs nothing. Remove `yield`")
         if name != work and is_async(function):
             raise BadPolicy(f"{name} of {owner} is an async function, but is never awaited. Use `def`")
+        if not (can_resume and name == work):
+            reject_resumable(f"{name} of {owner}", function)
 
 
 def reject_isolate_runs(worker: object, api: str) -> None:

@@ -65,11 +65,6 @@ class Failures:
     dropped: int = 0
     cause: Cause = Cause.ERROR
 
-    @property
-    def keeps_being_interrupted(self) -> bool:
-        """Whether the job may never finish, e.g. because it outlasts its processes."""
-        return self.interruptions >= MANY_INTERRUPTIONS
-
     def after(self, error: str, cause: Cause = Cause.ERROR) -> "Failures":
         """Return the state after a run that failed with `error`, or succeeded if `error` is empty."""
         if not error:
