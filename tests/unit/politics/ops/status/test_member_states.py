@@ -41,6 +41,7 @@ def test_member_that_is_not_eligible_is_no_standby():
         (LED, [LEADER, INELIGIBLE, CUT_OFF], Status.WARNING, "web3:1 cannot reach its store."),
         (LATE, [INELIGIBLE, INELIGIBLE], Status.CRITICAL, "web1:1 is not eligible"),
         (LATE, [INELIGIBLE, CUT_OFF], Status.CRITICAL, "`eligible()`"),
+        (LeaseStatus("mail", NOW, LeaseState.MISSING), [INELIGIBLE], Status.CRITICAL, "`eligible()`"),
         (LATE, [INELIGIBLE, {}], Status.CRITICAL, "restart"),
         (LATE, [STOPPING], Status.CRITICAL, "stopping"),
         (LATE, [STOPPING, {}], Status.CRITICAL, "restart"),
