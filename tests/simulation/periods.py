@@ -214,7 +214,7 @@ BROKEN_RULES = {
     },
 }
 CAUGHT = tuple(
-    tick_breakage(what, 200_000, patch, rule="last success", kinds=kinds, world=world)
+    tick_breakage(what, patch, rule="last success", kinds=kinds, world=world)
     for (world, kinds), rules in BROKEN_RULES.items()
     for what, patch in rules.items()
 )

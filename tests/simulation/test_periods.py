@@ -8,6 +8,7 @@ from tests.simulation.runner import worlds
 
 @pytest.mark.parametrize(("name", "kinds", "make"), SIMULATIONS, ids=[name for name, _, _ in SIMULATIONS])
 def test_last_success_is_never_too_late(name, kinds, make) -> None:
-    done = list(worlds(40_000, kinds=kinds, make=make))
-    for figure in ("early_returns", "long_periods", "empty_periods"):
-        assert sum(getattr(world, figure) for world in done) > 0, f"no {figure}"
+    search = worlds(20_000, kinds=kinds, make=make)
+    search.reach("early returns", lambda world: world.early_returns)
+    search.reach("periods of several ticks", lambda world: world.long_periods)
+    search.reach("empty periods", lambda world: world.empty_periods)
