@@ -36,6 +36,9 @@ class JobProcess(Protocol):
 
     def has_used_children(self) -> bool: ...
 
+    def stop_place(self) -> str:
+        """Return the application's line at which the job was asked to stop, once it has ended. Empty after a kill."""
+
     def job_seconds(self) -> float:
         """Return how long ago the job was called, or 0 while the process is still importing it."""
 

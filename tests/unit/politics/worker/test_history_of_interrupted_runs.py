@@ -4,6 +4,8 @@ import pytest
 
 from election import StoreUnavailable
 from politics import Group, Scheduler, TokenWorker, run_history
+from politics.ops.status.polling.groups import GroupPoller
+from politics.ops.status.wording import last_run
 
 NAME = "shop/bill"
 SCHEDULE = "2 0 * * *"
@@ -182,3 +184,37 @@ def test_each_run_that_a_deployment_cuts_short_is_listed_once(deployment, fake_c
     deployment.start(on_failover="rerun")
     fake_clock.advance(RECOVERY_SECONDS)
     assert deployment.outcomes() == ["interrupted"] * 4 + ["done"]
+
+
+@pytest.mark.parametrize("on_failover", ["skip", "rerun"])
+@pytest.mark.parametrize("restart", [restart_with_data, restart_empty])
+def test_standby_lists_the_run_that_died_with_the_store(deployment, fake_clock, fake_store, restart, on_failover):
+    leader = deployment.start_and_wait_for_the_run(on_failover=on_failover)
+    deployment.start(on_failover=on_failover)
+    fake_clock.advance(5)
+    deployment.work = lambda _term: None
+    fake_clock.pause(leader)
+    restart(fake_store)
+    fake_clock.advance(RECOVERY_SECONDS)
+    assert deployment.outcomes() == ["interrupted", "done"][: len(deployment.terms)]
+    assert "restarted" in run_history(NAME)[-1].error
+
+
+@pytest.mark.parametrize("has_standby", [False, True], ids=["alone", "standby"])
+@pytest.mark.parametrize("seconds", [0, 0.5, 2, 10])
+def test_canceled_run_is_not_called_interrupted_after_a_restart(
+    deployment, fake_clock, fake_store, has_standby, seconds
+):
+    deployment.start_and_wait_for_the_run(on_failover="rerun")
+    if has_standby:
+        deployment.start(on_failover="rerun")
+    fake_clock.advance(5)
+    Group(NAME).cancel()
+    while not deployment.terms[0].lost.is_set():
+        fake_clock.advance(0.1)
+    fake_clock.advance(seconds)
+    fake_store.restart()
+    fake_clock.advance(RECOVERY_SECONDS)
+    poller = GroupPoller(fake_store.link(), "", [NAME], list)
+    (row,) = poller.for_screen(poller.poll())
+    assert (last_run(row).outcome, len(deployment.terms)) == ("canceled", 1)
