@@ -1,4 +1,4 @@
-"""The waits of `politics forget` for a process that looks dead.
+"""The waits of `politics forget` and `politics history` for a process that looks dead.
 
 An old timestamp does not prove death, because a live process with a slow clock writes old timestamps too. So these
 functions watch for a change, and time the silence on this host's clock.
@@ -47,25 +47,31 @@ def watch_for_write(register: Register, group: str, leases: Sequence[LeaseStatus
         BadRecord: a record has become unreadable.
     """
     doubtful = {lease.name: lease for lease in leases if _is_doubtful(lease, group)}
-    if not doubtful:
-        return None
+    seconds = max(map(_seconds_to_watch, doubtful.values()), default=0.0)
+    written = watch_leases(register, list(doubtful), seconds, enough=1)
+    return next(iter(written.values()), None)
+
+
+def watch_leases(register: Register, names: Sequence[str], seconds: float, *, enough: int) -> dict[str, Record]:
+    """Return the leases that workers write within `seconds`, or as soon as there are `enough` of them."""
+    if not names:
+        return {}
 
     def read() -> dict[str, Record]:
-        return {name: decode(name, cell.data) for name, cell in read_cells(register, doubtful).items()}
+        return {name: decode(name, cell.data) for name, cell in read_cells(register, names).items()}
 
     # An operator's command also changes a record, but not its key.
     first_keys = {name: record.key for name, record in read().items()}
-    remaining = max(map(_seconds_to_watch, doubtful.values()))
+    written: dict[str, Record] = {}
+    remaining = seconds
     until = uptime() + remaining
     with progress_display() as show:
-        while remaining > 0:
+        while remaining > 0 and len(written) < enough:
             show(Text(f"waiting {format_duration(remaining)}, in case a worker only has a slow clock"))
             time.sleep(min(POLL_SECONDS, remaining))
             remaining = until - uptime()  # before the read, so that the last read starts after the deadline
-            for name, record in read().items():
-                if record.key != first_keys.get(name):
-                    return record
-    return None
+            written = {name: record for name, record in read().items() if record.key != first_keys.get(name)}
+    return written
 
 
 def _is_doubtful(lease: LeaseStatus, group: str) -> bool:

@@ -42,6 +42,13 @@ def test_notice_names_the_jobs_that_have_dropped_runs_of_the_period(old_store, o
     assert incomplete("--failed", "--since", "12h", "-n", "101") == [("Failures", "feed")]
 
 
+def test_table_with_a_gap_has_a_notice_without_since(old_store):
+    write_history(old_store, "mail", ["done"] * 300 + ["failed"])
+    write_history(old_store, "feed", ["done"] * 300)
+    assert re.findall(r"Runs of (\w+)", politics("history", "--store", old_store).err) == ["mail"]
+    assert politics("history", "mail", "-n", "99", "--store", old_store).err == ""
+
+
 def test_notice_joins_the_line_of_an_empty_result(old_store):
     with contextlib.closing(open_register(old_store)) as register:
         register.swap(history_key("mail"), encode_runs([run(time.time())], round(time.time() * 1000)), None)

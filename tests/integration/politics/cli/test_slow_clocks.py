@@ -60,6 +60,15 @@ def test_forget_refuses_a_live_leader(old_store, part, name, seconds_behind):
         assert not retired(old_store)
 
 
+@pytest.mark.real_time(reason="the worker must renew its lease while the command waits")
+@pytest.mark.parametrize("name", [["shop"], []], ids=["named", "all"])
+def test_history_shows_the_run_of_a_live_leader_as_running(old_store, name):
+    with slow_host("worker", old_store, 3600, 3):
+        _titles, row = politics("history", *name, "--store", old_store).out.splitlines()
+    assert "running" in row
+    assert " h " not in row
+
+
 @pytest.mark.parametrize("name", ["shop", "shop/report"])
 def test_forget_refuses_a_live_scheduler(old_store, name):
     with slow_host("scheduler", old_store):
