@@ -88,4 +88,4 @@ def test_queues_are_stale_while_postgresql_is_stopped_and_work_again_afterwards(
             queues.get_by_role("button", name="Retry dead").click()
             confirm(page)
             expect(dead_and_waiting).to_have_text(["0", "1"])
-            expect(page.locator("#headline")).to_contain_text("Nothing needs")
+            expect(page.locator("#now li")).to_have_count(0)

@@ -28,7 +28,21 @@ def last_success(test):
         test.clock.advance(130)
 
 
+def kept_failures(test):
+    """A job fails in the first 5 of 150 runs. Its history has their line, and says that no failure was dropped."""
+    jobs = Scheduler("shop")
+
+    @jobs.every(1)
+    def send(term):
+        if term.tick.minute == 0 and term.tick.second <= 5:
+            raise OSError("no stamps")
+
+    with jobs:
+        test.clock.advance(150.5)
+
+
 SAMPLES = [
+    kept_failures,
     last_success,
 ]
 
