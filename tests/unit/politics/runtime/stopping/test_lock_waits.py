@@ -46,7 +46,7 @@ class Stock:
             self.log.append("started")
             try:
                 self.count()
-            except Exception:  # noqa: BLE001
+            except OSError:
                 self.rollback()
             finally:
                 self.log.append("ended")
