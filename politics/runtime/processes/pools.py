@@ -4,6 +4,7 @@ It also sees the workers of executors and joblib, and a fork server's children. 
 """
 
 import sys
+import weakref
 from typing import Any
 
 _PACKAGES = ("multiprocessing", "multiprocess", "billiard")
@@ -11,6 +12,9 @@ _WORKER_NAMES = ("PoolWorker-", "LokyProcess-")
 """In the names that `Pool` and joblib give to their workers."""
 _MANAGER_NAME = "Manager-"
 """In the name of a manager's process, which is named after its class."""
+
+started_by_jobs = weakref.WeakSet[Any]()
+"""The processes that a job's own code has started. They are in no pool, whatever their class."""
 
 
 def pool_pids() -> set[int]:
@@ -39,9 +43,10 @@ def shared_pids() -> set[int]:
     """Return the processes that other code than the job that started them may be using: those of pools and managers.
 
     They are instances of a context's class, such as `ForkProcess`, rather than of the plain `multiprocessing.Process`.
-    So is `get_context().Process(...)`, which therefore counts too.
+    So is `get_context().Process(...)`, which therefore counts too, unless a job's own code has started it.
     """
-    return {child.pid for child in _children() if _is_made_by_context(child)} | worker_pids()
+    shared = (child for child in _children() if _is_made_by_context(child) and child not in started_by_jobs)
+    return {child.pid for child in shared} | worker_pids()
 
 
 def awaited_pids() -> set[int]:

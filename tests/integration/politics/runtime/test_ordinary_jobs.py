@@ -201,11 +201,12 @@ def test_sigterm_exits_with_124_if_a_thread_blocks(app, old_store):
 
 
 @pytest.mark.parametrize(("job", "mode"), cells("sigterm", STOPS_WHEN_ASKED, ["start"]))
-def test_stop_ends_the_children_of_a_job_that_returns(app, apps, old_store):
+def test_stop_ends_the_children_of_a_job_that_returns(app, apps, old_store, job):
     app.start_working(old_store)
     app.process.terminate()
     apps.wait_for("events", "stopped")
-    until(lambda: apps.states().keys() == {app.process.pid}, "its children to end")
+    helpers = 2 if job == "own_process" else 0  # Python's fork server and resource tracker
+    until(lambda: len(apps.states()) == 1 + helpers, "its children to end")
     app.assert_later_runs_succeed()
 
 
