@@ -13,8 +13,12 @@ from playwright.sync_api import expect
 from election import open_register
 from politics import FeedIncomplete, Group, Scheduler, feed, items
 from politics.jobs import Queue
+from politics.ops.dashboard.app import Dashboard
+from politics.ops.dashboard.parts import PageParts
+from politics.ops.dashboard.server import serving
+from politics.ops.dashboard.timeline import History
 from politics.ops.status.polling.all_groups import SHOW_ALL_LIMIT
-from politics.worker.record.progress import Progress
+from politics.worker.record.progress import ItemProgress
 from tests.support.dashboard import NARROW, NO_DISCOVERY, POLITICS, dashboard, group_of, serve_rows
 from tests.support.overview import idle_job, leave_locks, row
 from tests.support.waiting import DEADLINE, until
@@ -98,14 +102,33 @@ def test_detail_lines_use_the_readers_time_zone_but_commands_keep_theirs(browser
         expect(job.locator(".lines code")).to_contain_text(f"{datetime.fromtimestamp(at, UTC):%Y-%m-%dT%H:%M:%SZ}")
 
 
-def test_only_a_resumable_job_has_a_progress_bar(visit):
+def test_command_stays_selected_while_its_sentence_changes(visit):
+    def publish(seconds_ahead):
+        now = time.time()
+        history.update([idle_job("bill", now, tick=round(1000 * (now + seconds_ahead)))(now)], now)
+        parts.publish("store", history.to_json(now), now)
+
+    history, parts = History(), PageParts()
+    publish(600.5)
+    with serving(Dashboard(parts), "127.0.0.1", 0) as port:
+        page = visit(f"http://127.0.0.1:{port}/")
+        assert copy(page, "forget") == "politics forget bill"
+        for minutes in (9, 8):
+            publish(60 * minutes + 1)
+            expect(page.locator("#now")).to_contain_text(f"is {minutes} min")
+            assert page.evaluate("getSelection().toString()") == "politics forget bill"
+
+
+@pytest.mark.parametrize("size", [None, NARROW], ids=["desktop", "phone"])
+def test_only_a_resumable_job_has_a_progress_bar(visit, size):
     def export(now):
         running = row("export", since=now, sign=now)(now)
-        return replace(running, lease=replace(running.lease, progress=Progress(5120, 412, 1000)))
+        return replace(running, lease=replace(running.lease, progress=ItemProgress(5120, 412, 1000)))
 
     with serve_rows(export, idle_job("bill", time.time())) as url:
-        page = visit(url)
+        page = visit(url, size=size)
         progress = group_of(page, "export").locator(".progress")
         expect(progress).to_have_text("412 of 1,000 items done")
+        expect(progress.locator("progress")).to_be_visible()
         assert progress.locator("progress").evaluate("bar => bar.position") == pytest.approx(0.412)
         expect(group_of(page, "bill").locator(".progress")).to_be_hidden()
