@@ -121,9 +121,13 @@ class Link(Register):
         return store.swap(swap.name, swap.data, version)
 
     def version(self, name: str) -> tuple[Tag, int] | None:
+        return self.versions([name])[0]
+
+    def versions(self, names: Sequence[str]) -> list[tuple[Tag, int] | None]:
         self.world.version_polls += 1
-        found = self._request(lambda store: store.cells.get(name))
-        return (self.tag, found[1]) if found else None
+        self.world.sweeps += len(names) > 1
+        cells = self._request(lambda store: [store.cells.get(name) for name in names])
+        return [(self.tag, cell[1]) if cell else None for cell in cells]
 
     def generation(self, version: tuple[Tag, int]) -> str:
         return version[0] if isinstance(version[0], str) else ""

@@ -51,6 +51,7 @@ def test_at_most_one_leader_and_recovery_after_faults() -> None:
     search.reach("elections", lambda world: world.terms, 16)
     search.reach("takeovers", lambda world: world.takeovers, 2)
     search.reach("version polls", lambda world: world.version_polls, 1_001)
+    search.reach("polls of several records", lambda world: world.sweeps, 21)
     search.reach("batched renewals", lambda world: world.batches, 21)
 
 
