@@ -77,9 +77,9 @@ def fleet(size: int, announce: bool = True, settle: float = SETTLE_SECONDS, hand
             leader, at = next(elected)
             first = at - start_times[0]
             time.sleep(settle)
-            started, before = time.monotonic(), sum(map(_cpu, pids))
+            started, before = time.monotonic(), sum(map(cpu_seconds, pids))
             time.sleep(MEASURE_SECONDS)
-            cpu = (sum(map(_cpu, pids)) - before) / (time.monotonic() - started) / size
+            cpu = (sum(map(cpu_seconds, pids)) - before) / (time.monotonic() - started) / size
             gaps = []
             for _ in range(handovers):
                 asked = SystemClock().now()
@@ -106,7 +106,7 @@ def _elected(lines: Iterator[str], pids: list[int], start_times: list[float]) ->
             yield int(pid), float(moment)
 
 
-def _cpu(pid: int) -> float:
+def cpu_seconds(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
