@@ -12,6 +12,7 @@ from redis import Redis
 from redis.exceptions import RedisError
 
 from election.runtime.forks import ProcessLocal
+from election.stores.connections import notifications
 from election.stores.redis import permissions, subscription
 from tests.released import PREVIOUS, packages_of
 from tests.support.certificates import make_certificates
@@ -104,13 +105,14 @@ def test_only_watched_cells_are_sent(server):
 
 @pytest.mark.usefixtures("no_pings")
 @pytest.mark.parametrize("kind", ["channel", "pattern", "tls"])
-def test_closing_the_last_watch_ends_the_subscription(tls, kind):
+def test_closing_the_last_watch_ends_the_subscription(tls, kind, monkeypatch):
+    monkeypatch.setattr(notifications, "LINGER_SECONDS", 0.0)
     server, tls_url = tls
     url = {"channel": server.url, "pattern": add_user(server, "-subscribe"), "tls": tls_url}[kind]
     with client(url) as register:
         for _ in range(20):
             subscribed(register, "a").hints.close()
-        until(lambda: not server.client.client_list(_type="pubsub"))
+            until(lambda: not server.client.client_list(_type="pubsub"))
 
 
 CLOSE_WATCHES = """

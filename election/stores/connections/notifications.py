@@ -20,6 +20,8 @@ MAX_RETRY_SECONDS = 30.0
 """The longest reconnect delay after many failures."""
 STABLE_SECONDS = 1.0
 """How long a stream must last to reset the backoff. A server may accept a subscription and then end it immediately."""
+LINGER_SECONDS = 2.0
+"""The least time that a stream outlasts its watches. The winner of a contended lease often waits for it again soon."""
 
 log = guarded_logger(__name__)
 
@@ -61,7 +63,7 @@ class _ListenerState:
 
 
 class HintListener:
-    """Dispatches a stream's notifications from a thread that runs while there are watches.
+    """Dispatches a stream's notifications from a thread that runs while there are watches, and briefly afterwards.
 
     Args:
         connect: Called on that thread. Must return a stream or raise `StoreUnavailable` within seconds.
@@ -76,7 +78,9 @@ class HintListener:
         state = self._state.get()
         with state.lock:
             if state.listener and not state.listener.stop.is_set():
-                return CellWatch(state.listener, name, news)
+                watch = CellWatch(state.listener, name, news)
+                if not state.listener.stop.is_set():  # it may have ended for want of watches just before this one
+                    return watch
             state.listener = _ListenerThread(self._connect)
             # Register the watch first, so that it is notified when the stream comes up.
             watch = CellWatch(state.listener, name, news)
@@ -118,7 +122,7 @@ class CellWatch:
         return self._listener.live and not self._closed and not self._listener.forked()
 
     def close(self) -> None:
-        """Stop the notifications. Closing the last watch stops the thread."""
+        """Stop the notifications. Closing the last watch stops the thread a few seconds later."""
         self._closed = True
         if not self._listener.forked():
             self._listener.remove(self)
@@ -134,6 +138,10 @@ class _ListenerThread:
         self.live = False
         """Whether the current stream has yielded its first item, and has not ended."""
         self._connect = connect
+        self._is_lingering = False
+        """Whether a thread is in `_linger`."""
+        self._was_used = False
+        """Whether a last watch was closed since that thread began to wait."""
         self._lock = threading.Lock()
         self._watches = dict[str, set[CellWatch]]()
         self._stream: HintStream | None = None
@@ -154,9 +162,32 @@ class _ListenerThread:
                 del self._watches[watch.name]
                 if self._stream:
                     self._stream.forget(watch.name)
-            last = not self._watches
-        if last:
-            self.end()
+            if self._watches or self.stop.is_set():
+                return
+            self._was_used = True
+            if self._is_lingering:
+                return
+            self._is_lingering = True
+        try:
+            threading.Thread(target=self._linger, name="store hints", daemon=True).start()
+        except RuntimeError:  # out of threads, or the interpreter is exiting
+            self._is_lingering = False
+            self._end_if_unused()
+
+    def _linger(self) -> None:
+        """End the stream once it has had no watches for a whole wait."""
+        while self._was_used:
+            self._was_used = False
+            self.stop.wait(LINGER_SECONDS)
+        self._is_lingering = False
+        self._end_if_unused()
+
+    def _end_if_unused(self) -> None:
+        with self._lock:
+            if self._watches:
+                return
+            self.stop.set()
+        self.end()
 
     def end(self) -> None:
         with self._lock:
@@ -200,6 +231,7 @@ class _ListenerThread:
             failures = 1 if stable else failures + 1
             delay = backoff(failures, own_random.random(), first=FIRST_RETRY_SECONDS, longest=MAX_RETRY_SECONDS)
             clock.wait(self.stop, delay)
+            self._end_if_unused()  # without watches, a refused login must not be tried again
 
     def _subscribe(self, stream: HintStream) -> Iterable[Collection[str] | None]:
         """Subscribe a new stream to the watched names, and return its notifications.
