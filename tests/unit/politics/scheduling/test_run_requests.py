@@ -22,16 +22,15 @@ def register(fake_store):
     return link
 
 
-@pytest.mark.parametrize(("seconds", "subscriptions"), [(0.2, 0), (0.3, 1)])
-def test_run_subscribes_only_if_it_lasts(fake_clock, register, seconds, subscriptions):
+def test_run_subscribes_to_nothing(fake_clock, register):
     jobs = Scheduler("shop", store=register)
-    jobs.cron("1 0 * * *", name="report")(lambda: fake_clock.wait(threading.Event(), seconds))
+    jobs.cron("1 0 * * *", name="report")(lambda: fake_clock.wait(threading.Event(), 3))
     with jobs:
         fake_clock.advance(DUE_SECONDS + 5)
-    assert register.watch.call_count == subscriptions
+    assert register.watch.call_count == 0
 
 
-def test_request_to_resign_from_before_the_subscription_is_noticed(fake_clock, fake_store, register):
+def test_request_to_resign_is_noticed_within_a_poll_interval(fake_clock, fake_store, register):
     stopped = threading.Event()
     jobs = Scheduler("shop", store=register)
 
