@@ -119,3 +119,11 @@ def test_clean_up_may_wait(stock):
     stock.store.heal()
     stock.release()
     assert stock.log == ["started", "counted"]
+
+
+def test_job_that_was_frozen_beyond_its_lease_never_begins_the_block(stock):
+    stock.clock.pause(stock.start("plain"))
+    stock.release()
+    stock.clock.resume()
+    stock.clock.advance(20)
+    assert stock.log == STOPPED

@@ -4,6 +4,7 @@ import sys
 
 import pytest
 
+from politics import TokenWorker
 from politics.runtime.stopping.pauses import TRACED_LINES, Pauses
 
 LONGEST = 0.5
@@ -36,8 +37,8 @@ def job():
     job.pauses.close()
 
 
-def is_traced():
-    return any(sys.monitoring.get_local_events(tool, Job.run.__code__) for tool in (3, 4))
+def is_traced(function=Job.run):
+    return any(sys.monitoring.get_local_events(tool, function.__code__) for tool in (3, 4))
 
 
 @pytest.mark.parametrize("renewal_seconds", [0, 0.3])
@@ -77,3 +78,19 @@ def test_job_under_a_debugger_is_left_alone(job):
     finally:
         sys.settrace(before)
     assert not is_traced()
+
+
+def test_tracing_of_an_idle_job_ends_a_lease_after_the_stall(fake_clock, fake_store):
+    def idle(term):
+        term.lost.wait(3600)
+
+    worker = TokenWorker(iteration_length=7200, lease_ttl=10, group="idle")
+    worker.start(idle)
+    fake_clock.advance(1)
+    fake_clock.pause(worker)
+    fake_clock.advance(2)
+    fake_clock.resume()
+    fake_clock.advance(9)
+    assert is_traced(idle)
+    fake_clock.advance(2)
+    assert not is_traced(idle)
