@@ -98,6 +98,19 @@ def url(request: pytest.FixtureRequest, server_of: Callable[[str], Any], tmp_pat
             yield refused
     elif fault == "invalid":
         yield f"{down}?timeout=never"
+    elif kind == "plugin":
+        yield f"plugin://app:{MARK}@localhost{tmp_path}/missing/cells.db"
+    elif kind == "kubernetes":
+        config = {
+            "current-context": "shop",
+            "contexts": [{"name": "shop", "context": {"cluster": "shop", "user": "app"}}],
+            "clusters": [{"name": "shop", "cluster": {"server": f"https://127.0.0.1:{free_port()}"}}],
+            "users": [{"name": "app", "user": {"token": MARK}}],
+        }
+        if fault == "bad certificate":
+            config["users"] = [{"name": "app", "user": {"token": MARK, "client-certificate": "missing.pem"}}]
+        (tmp_path / "kubeconfig").write_text(json.dumps(config))
+        yield f"kubernetes://shop?kubeconfig={tmp_path}/kubeconfig"
     elif kind == "redis+sentinel":
         yield f"{down}?sentinel_password={MARK}"
     else:
@@ -165,7 +178,13 @@ def places_of_mark(value: object, place: str) -> Iterator[str]:
     "redis, refused",
     "postgresql, refused",
     "mysql, invalid",
-    nightly=[*faults_of(*SERVERS, "plugin"), "redis+sentinel, outage", "redis without AUTH, refused"],
+    nightly=[
+        *faults_of(*SERVERS, "plugin"),
+        "redis+sentinel, outage",
+        "redis without AUTH, refused",
+        "kubernetes, outage",
+        "kubernetes, bad certificate",
+    ],
 )
 def test_library(url: str, tmp_path: Path) -> None:
     with Program(tmp_path, url, "library") as program:

@@ -14,6 +14,8 @@ from pathlib import Path
 
 import sentry_sdk
 from sentry_sdk.integrations.logging import LoggingIntegration
+from sentry_sdk.integrations.redis import RedisIntegration
+from sentry_sdk.integrations.sqlalchemy import SqlalchemyIntegration
 from sentry_sdk.transport import Transport
 
 import politics
@@ -33,9 +35,9 @@ class ToFile(Transport):
 
 def start_sentry():
     logging.getLogger().setLevel(logging.INFO)
-    logs = LoggingIntegration(event_level=logging.INFO)
+    integrations = [LoggingIntegration(event_level=logging.INFO), RedisIntegration(), SqlalchemyIntegration()]
     # The integrations for frameworks only take time to import.
-    sentry_sdk.init("", transport=ToFile(), integrations=[logs], auto_enabling_integrations=False)
+    sentry_sdk.init("", transport=ToFile(), integrations=integrations, auto_enabling_integrations=False)
 
 
 def url():
