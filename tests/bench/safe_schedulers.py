@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from election import open_register
 from election.register import Swap
-from politics.worker.history.runs import history_key
+from politics.worker.history.cell import history_key
 from tests.bench import sized
 from tests.bench.announcements import cpu_seconds
 from tests.bench.bursts import full_history

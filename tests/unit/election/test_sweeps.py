@@ -116,8 +116,8 @@ def plugin(link):
     [
         *((FaultyRegister, 13, wrap) for wrap in (plain, prefixed, plugin)),
         *((WithoutBatches, 5 * 13, wrap) for wrap in (plain, prefixed, plugin)),
-        *((NotifyingWithoutBatches, 5, wrap) for wrap in (plain, prefixed, plugin)),
-        *((Throttled, 5, wrap) for wrap in (plain, prefixed)),
+        *((NotifyingWithoutBatches, 0, wrap) for wrap in (plain, prefixed, plugin)),
+        *((Throttled, 0, wrap) for wrap in (plain, prefixed)),
     ],
 )
 def test_store_without_batches_is_asked_no_more_often_than_by_a_standby(kind, polls_per_renewal, wrap):
@@ -125,6 +125,16 @@ def test_store_without_batches_is_asked_no_more_often_than_by_a_standby(kind, po
     link = kind(world.store)
     hold(world, wrap(link), 5, apart=0.03)
     assert 0.9 * polls_per_renewal <= polls_during(world, link, 3 * RENEW_EVERY) / 3 <= 1.05 * polls_per_renewal
+
+
+@pytest.mark.parametrize("ttl", [10, 600])
+@pytest.mark.parametrize("kind", [NotifyingWithoutBatches, Throttled])
+def test_rarely_polled_store_still_delivers_an_order_within_seconds(kind, ttl):
+    world = World(ttl)
+    (term,) = hold(world, kind(world.store), 1)
+    ask_to_resign(world.store.link(), term.name)
+    advance(world, 3.5 + STEP)
+    assert term.lost.is_set()
 
 
 def test_short_lease_does_not_speed_up_the_polls_of_a_long_one_without_batches():
