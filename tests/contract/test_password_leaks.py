@@ -191,6 +191,8 @@ def test_library(url: str, tmp_path: Path) -> None:
         assert program.process.wait(10 * DEADLINE) == 0, program.text[-2000:]
     program.assert_no_leak()
     assert {event["tags"]["use"] for event in program.events()} == USES.keys()
+    raised = [event["exception"]["values"][-1] for event in program.events() if "exception" in event]
+    assert [error["value"] for error in raised if error["module"] is None] == []  # such as a typo in the program
 
 
 @on("postgresql, refused", nightly=faults_of(*SERVERS))
@@ -269,4 +271,6 @@ def test_url_in_the_wrong_place_is_a_usage_error(password: str) -> None:
         result = politics(*words)
         assert result.status == (3 if "--check" in words else 2), words
         assert MARK not in result.out + result.err, words
-    assert "--store" in politics("history", url).said
+    said = politics("history", url).said
+    assert "--store" in said
+    assert "history --help" in said

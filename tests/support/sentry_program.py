@@ -110,7 +110,7 @@ USES = {
     "ReadWriteLock": lambda: politics.ReadWriteLock("prices", store=url()).read.try_acquire(),
     "Group.status": lambda: politics.Group("mailer", store=url()).status(),
     "Group.pause": lambda: politics.Group("mailer", store=url()).pause(),
-    "history": lambda: politics.history("mailer", store=url()),
+    "run_history": lambda: politics.run_history("mailer", store=url()),
     "Registry": use_registry,
     "Queue": lambda: Queue(url()).put("letter"),
     "Jobs": lambda: Jobs(url()).task(use_lock).later(),

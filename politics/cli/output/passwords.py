@@ -44,7 +44,7 @@ def protect_parameters(ctx: Any) -> None:
             ctx.params[param.name] = hide_password(value)
         elif param.metavar not in _PASSED_ON and _has_store_login(value):
             name = flag if flag.startswith("-") else param.metavar
-            raise typer.BadParameter(f"{name} must not be a store's URL with a password{advice}")
+            raise typer.BadParameter(f"{name} must not be a store's URL with a password{advice}", ctx)
 
 
 def _has_store_login(value: object) -> bool:
