@@ -28,12 +28,12 @@ from election.register import Cell, Swap
 from election.request_queue import call_with_deadline
 from election.retries import retrying
 from election.rules import View
-from election.stores.connections import combiner
 from tests.simulation.backups import BackupWorld
 from tests.simulation.combining_link import CombiningLink
+from tests.simulation.doorbell import simulated_sender
 from tests.simulation.shared import SharedWorld
 from tests.simulation.store import TTL
-from tests.simulation.threads import Event, Process, Thread, Threading, Time
+from tests.simulation.threads import Event, Process, Thread, Threading
 from tests.simulation.world import Fault, InvariantViolation, World
 
 CROWD_FAULTS = ("pause", "cut", "slow", "loss", "kill", "down", "restore", "cut joiner")
@@ -69,7 +69,7 @@ class CrowdWorld(SharedWorld, BackupWorld):
         seeded = functools.partial(retrying, rng=self.jitter.random)
         with (
             super()._patched(),
-            patch.multiple(combiner, threading=Threading(), time=Time()),
+            simulated_sender(),
             patch.multiple(election.locks.candidates, threading=Threading(), retrying=seeded),
         ):
             yield

@@ -172,6 +172,9 @@ class Socket:
     def sendall(self, commands: bytes) -> None:
         self.commands = commands
 
+    def begin_response(self) -> None:
+        """Only silence is limited here."""
+
     def close(self) -> None:
         """The proxy does not react to a close."""
 
