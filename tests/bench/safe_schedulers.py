@@ -21,9 +21,9 @@ from tests.bench.election import Row, free
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.redis import RedisServer
 
-JOBS = sized(300, 3)
+JOBS = sized(100, 3)
 PERIOD_SECONDS = sized(10, 2)
-PERIODS = sized(4, 1)
+PERIODS = sized(5, 1)
 RIVALS = {
     RedisServer: ("Redis", {"Celery with RedBeat": ("celery_beat", "celery_worker")}),
     PostgreSQLServer: ("PostgreSQL", {"procrastinate": ("procrastinate",), "DBOS": ("dbos",)}),
