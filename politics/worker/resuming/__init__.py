@@ -5,5 +5,6 @@ report after it, so nothing can undo or need an item that is on record as done.
 
 - `decorator.py` has `resumable`. Start reading there. `runtime/run/resumable_job.py` checks its job at start-up.
 - `loop.py` does the items, in the order that `keys.py` defines.
-- `tracker.py` connects a run to the lease record. `record/progress.py` has the rules and the stored form.
+- `tracker.py` has what the worker gives that loop, and `writer.py` writes its progress to the lease record.
+- `worker/record/progress.py` has the rules and the stored form.
 """

@@ -3,7 +3,7 @@
 import functools
 import inspect
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
-from typing import Any, Protocol, cast
+from typing import Any
 
 from election import BadPolicy
 from election.runtime.callables import layers_of, name_of
@@ -19,19 +19,9 @@ type ItemFunction[T] = (
 )
 
 
-class ResumableJob(Protocol):
-    """What `resumable` makes of a function."""
-
-    __name__: str
-    __wrapped__: Callable[..., Any]
-
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        """Do the remaining items. The last argument is the term."""
-
-
 def resumable[T](
     source: Source[T], *, key: Callable[[T], object] | None = None, allow_decorators: bool = False
-) -> Callable[[ItemFunction[T]], ResumableJob]:
+) -> Callable[[ItemFunction[T]], Any]:  # no narrower type can both override `perform` and have `__wrapped__`
     """Make a job of a function that processes one item. A rerun or a retry continues after the last finished item.
 
         @jobs.cron("0 3 * * *")
@@ -57,7 +47,7 @@ def resumable[T](
     _check_key(key)
     allow_decorators = check_flag("allow_decorators", allow_decorators)
 
-    def decorate(function: Callable[..., object]) -> ResumableJob:
+    def decorate(function: Callable[..., object]) -> Callable[..., object]:
         _check_function(function, source)
 
         @functools.wraps(function)
@@ -74,7 +64,7 @@ def resumable[T](
         if is_async(function):
             inspect.markcoroutinefunction(job)
         mark_resumable(job, ResumableParts(source, function, allow_decorators))
-        return cast("ResumableJob", job)
+        return job
 
     mark_resumable(decorate, ResumableParts(source, None, allow_decorators))  # a bare `@resumable` makes this the job
     return decorate

@@ -15,6 +15,7 @@ from politics.health.verdict import Reason
 from politics.monitoring.metrics.groups import Metrics
 from politics.testing import FakeTerm
 from politics.worker.record.failures import MANY_INTERRUPTIONS
+from politics.worker.resuming.writer import MAX_BUSY_SECONDS
 
 NAME = "shop/job"
 ITEMS = list(range(10))
@@ -340,3 +341,14 @@ def test_each_item_costs_one_write(start, fake_clock, fake_store, monkeypatch):
     start(resumable(lambda: ITEMS)(count))
     fake_clock.advance(30)
     assert counts == list(range(counts[0], counts[0] + len(ITEMS)))
+
+
+def test_distant_operator_can_cancel_a_job_whose_items_are_quicker_than_its_round_trip(start, fake_clock, fake_store):
+    start(resumable(lambda: range(10_000))(lambda item: fake_clock.wait(threading.Event(), 0.05)))
+    fake_clock.advance(10)
+    operator = fake_store.link()
+    operator.after = lambda _method: fake_clock.advance(0.1)
+    assert Group(NAME, store=operator).cancel()
+    fake_clock.advance(5)
+    assert not status().running
+    assert status().progress.done < (10 + 2 * MAX_BUSY_SECONDS) / 0.05
