@@ -6,7 +6,7 @@ import socket
 from pathlib import Path
 
 from election.runtime import process_tags
-from politics import Scheduler
+from politics import Scheduler, resumable
 from politics.testing import Rehearsal
 
 
@@ -41,9 +41,25 @@ def kept_failures(test):
         test.clock.advance(150.5)
 
 
+def progress(test):
+    """Two resumable jobs start at 00:01, and are stopped at their fourth item. One has keys too long to store."""
+    jobs = Scheduler("shop")
+    for name, width in [("short", 1), ("long", 200)]:
+
+        @jobs.cron("1 0 * * *", name=name)
+        @resumable(lambda: range(6), key=lambda number, width=width: str(number) * width)
+        def job(number, term):
+            if number == 3:
+                term.lost.wait()
+
+    with jobs:
+        test.clock.advance(70)
+
+
 SAMPLES = [
     kept_failures,
     last_success,
+    progress,
 ]
 
 if __name__ == "__main__":
