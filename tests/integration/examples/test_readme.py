@@ -20,6 +20,10 @@ def test_scheduler_runs_its_job(paste):
     readme.check_scheduler_runs_its_job(paste)
 
 
+def test_resumable_job_does_its_items(paste):
+    paste("politics run reminders.py --store local://").line("reminding customer 100")
+
+
 def test_standby_takes_over_the_task(paste):
     command = "POLITICS_STORE=local:// python payments.py"
     leader = paste(command)
