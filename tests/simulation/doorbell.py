@@ -14,13 +14,17 @@ class Doorbell:
 
     def __init__(self) -> None:
         self._rung = Event()
+        self._is_listening = False
 
     def ring(self) -> None:
-        self._rung.set()
+        if self._is_listening:
+            self._rung.set()
 
-    def listen(self) -> bool:
-        self._rung = Event()
+    def open(self) -> bool:
         return True
+
+    def listen(self) -> None:
+        self._is_listening = True
 
     def wait(self, seconds: float, connection: Any = None) -> bool:
         if connection:
@@ -28,6 +32,8 @@ class Doorbell:
         if seconds and not (connection and connection.is_readable):
             # With a rounding error, the caller would wait again without any time passing.
             self._rung.wait(seconds / world().current_process().rate + 1e-6)
+        self._rung = Event()
+        self._is_listening = False
         return bool(connection and connection.is_readable)
 
     def close(self) -> None:
