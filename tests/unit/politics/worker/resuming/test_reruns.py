@@ -352,3 +352,20 @@ def test_distant_operator_can_cancel_a_job_whose_items_are_quicker_than_its_roun
     fake_clock.advance(5)
     assert not status().running
     assert status().progress.done < (10 + 2 * MAX_BUSY_SECONDS) / 0.05
+
+
+def test_run_that_is_stopped_during_its_last_item_is_the_last_success(ledger, fake_clock):
+    """Otherwise the next run would repeat the whole period."""
+    periods = []
+
+    def source(term):
+        periods.append((term.last_success, term.tick))
+        return ITEMS
+
+    for count in (9, 19):
+        worker = TokenWorker(group=NAME, schedule="* * * * *")
+        worker.start(resumable(source)(ledger.process))
+        ledger.advance_to(count)
+        worker.stop()
+    (_, first_tick), (last_success, _) = periods
+    assert (ledger.done, last_success) == (ITEMS * 2, first_tick)
