@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from election import LeasePolicy
-from politics import Scheduler
+from politics import TokenWorker
 from tests.hosts.billing import CUSTOMERS, Bill
 from tests.hosts.network import inside
 from tests.released import PREVIOUS, packages_of
@@ -43,10 +43,10 @@ def test_no_row_is_skipped_and_an_event_repeats_at_most_one(store, has_old_host)
             continue
         event, _ = events[max(0, bisect.bisect_right(events, index, key=lambda event: event[1]) - 1)]
         if position and bill.fence != position.fence:
-            print(event, position.host, bill.host, "repeats", position.customer - bill.customer + 1)
+            print(f"{event}: {bill.host} repeats {position.customer - bill.customer + 1} of {position.host}'s rows")
         if position and bill.customer < position.customer:
             assert (event, store) == ("outage", "memcached"), f"{event} went back from {position} to {bill}"
             if not has_old_host:  # an older standby remembers no progress
                 first = next(old for old in reversed(bills[:index]) if old.customer == bill.customer + 1)
-                assert position.at - first.at <= LeasePolicy(Scheduler.lease_ttl).poll + LATE_POLL_SECONDS
+                assert position.at - first.at <= LeasePolicy(TokenWorker.lease_ttl).poll + LATE_POLL_SECONDS
         position = bill
