@@ -19,6 +19,7 @@ from politics.ops.dashboard.server import serving
 from politics.ops.dashboard.timeline import History
 from politics.ops.status.polling.all_groups import SHOW_ALL_LIMIT
 from politics.worker.record.progress import ItemProgress
+from tests.support.commands import politics
 from tests.support.dashboard import NARROW, NO_DISCOVERY, POLITICS, dashboard, group_of, serve_rows
 from tests.support.overview import idle_job, leave_locks, row
 from tests.support.waiting import DEADLINE, until
@@ -48,6 +49,7 @@ def copy(page, command):
     return page.evaluate("getSelection().toString()")
 
 
+@pytest.mark.timeout(300)  # each command starts a shell and an interpreter
 def test_each_command_can_be_copied_on_a_phone_and_run_in_another_shell(visit, tmp_path):
     def run(command, extra=""):
         shell = {"PATH": f"{POLITICS.parent}:{os.environ['PATH']}", "HOME": str(tmp_path), **NO_DISCOVERY}
@@ -65,7 +67,7 @@ def test_each_command_can_be_copied_on_a_phone_and_run_in_another_shell(visit, t
         leave_locks(register, [f"lock {number}" for number in range(SHOW_ALL_LIMIT)], ago=40 * 86400)
     for name in ("letters", "parcels"):
         with Queue(database, name) as queue:
-            subprocess.run([POLITICS, "jobs", "cancel", str(queue.put(name)), "--database", database], check=True)
+            assert politics("jobs", "cancel", str(queue.put(name)), "--database", database).status == 0
     runs = []
     jobs = Scheduler("shop", store=store)
     jobs.cron("0 3 1 1 *", name="bill")(bill)
