@@ -249,7 +249,7 @@ def no_worker_may_lead(night: Night) -> None:
     night.check(Severity.CRITICAL, "Not found")
     night.start("Ineligible")
     assert night.alerts("leaderless") == {"NoLeader"}
-    night.check(Severity.CRITICAL, "restart")
+    night.check(Severity.CRITICAL, "start a worker on a host that is eligible")
     night.stop()
     night.start("Worker")
 

@@ -11,7 +11,7 @@ import pytest
 from election import Lock, open_register
 from politics import Scheduler, run_history
 from politics.ops.history_notices import MAX_NAMED, dropped_runs, slow_runs
-from politics.worker.history.cell import History, encode_runs, history_key
+from politics.worker.history.cell import RunHistory, encode_runs, history_key
 from tests.support.commands import politics
 from tests.support.overview import leave_locks, run
 from tests.support.waiting import DEADLINE
@@ -58,7 +58,7 @@ def test_notice_joins_the_line_of_an_empty_result(old_store):
 
 
 def test_notice_counts_the_jobs_that_it_does_not_name():
-    histories = {f"report/{number}": History([], 5000, 5000) for number in range(MAX_NAMED + 7)}
+    histories = {f"report/{number}": RunHistory([], 5000, 5000) for number in range(MAX_NAMED + 7)}
     notices = dropped_runs(histories, 0, failed=True)
     assert len(notices) == MAX_NAMED
     assert "7 more" in notices[-1]
@@ -70,7 +70,7 @@ def test_notice_counts_the_jobs_that_it_does_not_name():
 )
 def test_run_is_slow_after_twice_the_longest_success(seconds, longest, iteration, is_reported):
     earlier = [run(2000, "failed", 3600), run(1000, "done", longest)]
-    history = History(earlier, running=run(9000, "running", seconds, iteration=iteration))
+    history = RunHistory(earlier, running=run(9000, "running", seconds, iteration=iteration))
     assert len(slow_runs({"bill": history})) == is_reported
 
 
