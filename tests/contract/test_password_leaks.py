@@ -22,7 +22,7 @@ from tests.support.servers.base import data_directory
 from tests.support.servers.etcd import Etcd
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.redis import RedisServer
-from tests.support.waiting import DEADLINE, until
+from tests.support.waiting import DEADLINE, STEADY_TTL, until
 
 MARK = "k7Qw2zXp9v"
 SQL = ("postgresql", "mysql")
@@ -220,7 +220,8 @@ def test_failing_job_and_a_later_outage(options: list[str], tmp_path: Path) -> N
     with RedisServer() as server:
         server.client.config_set("requirepass", MARK)
         url = f"redis://:{MARK}@{server.address}"
-        with Program(tmp_path, url, "run", "shop.py", "--lease-ttl", "3", "--store", url, *options) as program:
+        timing = ["--lease-ttl", str(STEADY_TTL), "--iteration-length", "5"]
+        with Program(tmp_path, url, "run", "shop.py", "--store", url, *timing, *options) as program:
             until(lambda: '"type":"KeyError"' in program.text)
             server.stop()
             until(lambda: "is unavailable" in program.text)
