@@ -167,6 +167,9 @@ class Link(RedisRegister):
 class Connection:
     """A stand-in for redis-py's connection, to a server that was a master when it was opened."""
 
+    _sock = None
+    """Only the sender waits for it."""
+
     def __init__(self, process: Process) -> None:
         assert isinstance(process.world, ReplicaWorld)
         self.process, self.world = process, process.world
