@@ -22,12 +22,16 @@ TTL_SECONDS = 10
 ROUND_TRIPS_MS = sized((0, 2, 30), (2,))
 CALLERS = sized([(1, "thread"), (32, "threads"), (100, "tasks")], [(5, "threads"), (5, "tasks")])
 AIMS = {
-    ("redis", 1, 0): ">= 0.5",
+    ("redis", 1, 0): ">= 0.55",
     ("redis", 1, 2): ">= 0.9",
     ("redis", 1, 30): ">= 0.9",
-    ("redis", 32, 0): ">= 0.5",
+    ("redis", 32, 0): ">= 0.8",
     ("redis", 32, 2): ">= 0.8",
     ("redis", 32, 30): ">= 0.8",
+    ("redis", 100, 0): ">= 0.8",
+    ("redis", 100, 30): ">= 0.7",
+    ("memcached", 100, 0): ">= 0.55",
+    ("memcached", 100, 30): ">= 0.33",
 }
 
 Server = RedisServer | Memcached | PostgreSQLServer
