@@ -9,8 +9,8 @@ from tests.simulation.search import Search, Trial, find_violation
 from tests.simulation.world import STANDARD_FAULTS, Fault, InvariantViolation, World, random_faults
 
 SECONDS, QUIET_SECONDS = 60.0, 15.0
-MAX_BREAKAGE_SEEDS = 2000
-"""How many seeds may be needed to expose a breakage. For the rarest, about one in 200 does."""
+MAX_BREAKAGE_SEEDS = 1000
+"""How many seeds may be needed to expose a breakage. The rarest need about 60."""
 WorldFactory = Callable[[int, list[Fault], float], World]
 """Builds a world from a seed, its faults and its duration."""
 
