@@ -5,13 +5,17 @@ import inspect
 import sys
 from collections.abc import Collection
 from pathlib import Path
+from typing import Any
 
 
 def function_name(job: object) -> str:
-    """Return a name such as `shop.mail.send`. A callable object is named after its class."""
+    """Return a name such as `shop.mail.send`. An object that has no name of its own is named after its class."""
     while isinstance(job, functools.partial):
         job = job.func
-    named = job if inspect.isroutine(job) or inspect.isclass(job) else type(job)
+    if inspect.ismethod(job):  # different jobs may inherit one `run`
+        owner = job.__self__ if inspect.isclass(job.__self__) else type(job.__self__)
+        return f"{function_name(owner)}.{function_name(job.__func__).rpartition('.')[2]}"
+    named: Any = job if isinstance(getattr(job, "__qualname__", None), str) else type(job)
     return f"{_module_name(getattr(named, '__module__', None) or '')}.{named.__qualname__}".removeprefix(".")
 
 

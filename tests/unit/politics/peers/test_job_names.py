@@ -4,7 +4,9 @@ import contextlib
 import functools
 import subprocess
 import sys
+import types
 import uuid
+from unittest.mock import Mock
 
 import pytest
 
@@ -59,6 +61,16 @@ def export(*_arguments):
     pass
 
 
+class Timed:
+    """A decorator that also works on methods."""
+
+    def __get__(self, instance, owner):
+        return self
+
+    def __call__(self):
+        pass
+
+
 def member(host, job):
     return parse(Peer("shop", host, host, 1, _job_name=job).properties())
 
@@ -107,8 +119,24 @@ def test_subclass_that_only_changes_settings_has_the_same_job():
         (member("web1", "").properties, "politics.peers.peer.Peer.properties"),
         ([].append, "list.append"),
         (contextlib.suppress(OSError), "contextlib.suppress"),
+        (Timed(), f"{__name__}.Timed"),
+        (functools.update_wrapper(Timed(), remind), f"{__name__}.remind"),
+        (types.MethodType(Timed(), Exports), f"{__name__}.Exports.Timed"),
+        (object.__new__(Exports).perform, f"{__name__}.Exports.perform"),
+        (Mock(spec=remind), "unittest.mock.Mock"),
     ],
-    ids=["partial", "wrapper", "method", "built-in", "object"],
+    ids=[
+        "partial",
+        "wrapper",
+        "method",
+        "built-in",
+        "object",
+        "descriptor",
+        "wrapping-object",
+        "bound-object",
+        "inherited",
+        "mock",
+    ],
 )
 def test_any_callable_has_a_name(job, name):
     assert function_name(job) == name
