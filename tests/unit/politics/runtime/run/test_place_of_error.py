@@ -4,8 +4,9 @@ import dataclasses
 import json
 
 import pytest
+import yaml
 
-from politics.runtime.run.stack import place_of_error
+from politics.runtime.run.stack import describe_traceback, place_of_error, rebuild_traceback
 
 
 def parse(text="{"):
@@ -43,6 +44,14 @@ def change_invoice():
     Invoice().total = 1
 
 
+def parse_in_cython():
+    yaml.load("{", yaml.CSafeLoader)
+
+
+def wrap_error_of_generated_code():
+    exec("try:\n  1 / 0\nexcept Exception as error:\n  raise OSError from error", {})
+
+
 def error_of(function):
     with pytest.raises(Exception) as caught:  # noqa: PT011
         function()
@@ -58,11 +67,19 @@ def error_of(function):
         (wrap_error_of_another_process, wrap_error_of_another_process, 1),
         (group, parse, 1),
         (change_invoice, change_invoice, 1),
+        (parse_in_cython, parse_in_cython, 1),
+        (wrap_error_of_generated_code, wrap_error_of_generated_code, 1),
     ],
 )
 def test_place_is_the_innermost_own_line_of_the_root_cause(function, culprit, offset):
     line = culprit.__code__.co_firstlineno + offset
     assert place_of_error(error_of(function)) == f"test_place_of_error.py:{line} in {culprit.__name__}"
+
+
+def test_isolated_run_has_the_same_place_for_an_error_in_cython():
+    error = error_of(parse_in_cython)
+    rebuilt = OSError().with_traceback(rebuild_traceback(describe_traceback(error.__traceback__)))
+    assert place_of_error(rebuilt) == place_of_error(error)
 
 
 def test_error_that_was_never_raised_has_no_place():
