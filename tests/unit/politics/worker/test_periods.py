@@ -1,5 +1,6 @@
 """`term.last_success`: the periods from it to `term.tick` leave no gap."""
 
+import functools
 import logging
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -201,6 +202,30 @@ def test_resumable_job_continues_within_its_period(fake_clock):
     start()
     fake_clock.advance(150)
     assert sent == [*range(1, 150), *range(121, 241)]
+
+
+def test_resumable_job_that_its_decorator_skips_at_a_stop_covers_nothing(fake_clock):
+    periods = []
+
+    def delayed(job):
+        @functools.wraps(job)
+        def wrapper(term):
+            if not term.lost.wait(20):
+                job(term)
+
+        return wrapper
+
+    @delayed
+    @resumable(lambda: [1], allow_decorators=True)
+    def sweep(item, term):
+        periods.append((minutes(term.last_success), minutes(term.tick)))
+
+    for seconds in (130, 80):
+        worker = TokenWorker(group=NAME, schedule="* * * * *")
+        worker.start(sweep)
+        fake_clock.advance(seconds)
+        worker.stop()
+    assert periods == [(None, 1), (1, 3)]
 
 
 def test_merge_keeps_it_when_a_later_record_lacks_it():
