@@ -12,6 +12,7 @@ lazy from election.stores.urls.passwords import redacted
 lazy from election.stores.urls.plugin_urls import shown_url
 lazy from election.stores.urls.schemes import split_scheme
 lazy from election.stores.urls.secret_url import hide_password
+lazy from politics.cli.common import lacks_store
 
 _STORE_OPTIONS = ("--store", "--database", "--jobs")
 _PASSED_ON = ("-- COMMAND", "ARG")
@@ -34,24 +35,27 @@ def protect_parameters(ctx: Any) -> None:
 
     Raises:
         typer.BadParameter: a store URL with a password is in the place of a name, which we would print and store.
+            Without a password, it may be a lock's name, so it is refused only if the command has no store.
     """
     store_options = [param.opts[0] for param in ctx.command.params if param.opts[0] in _STORE_OPTIONS]
     advice = f". Write {store_options[0]} before the URL" if store_options else ""
+    has_no_store = "--store" in store_options and lacks_store(ctx.params.get("store"), ctx.params.get("servers"))
     for param in ctx.command.params:
         flag = param.opts[0]
         value = ctx.params.get(param.name)
+        words = value if isinstance(value, list | tuple) else [value]
+        urls = [word for word in words if isinstance(word, str) and "://" in word]
         if flag in _STORE_OPTIONS:
             ctx.params[param.name] = hide_password(value)
-        elif param.metavar not in _PASSED_ON and _has_store_login(value):
+        elif param.metavar not in _PASSED_ON and any(redacted(url) != url and _is_store(url) for url in urls):
             name = flag if flag.startswith("-") else param.metavar
             raise typer.BadParameter(f"{name} must not be a store's URL with a password{advice}", ctx)
+        elif has_no_store and param.metavar in ("GROUP", "NAME") and any(map(_is_store, urls)):
+            raise typer.BadParameter(f"{param.metavar} is a store's URL{advice}", ctx)
 
 
-def _has_store_login(value: object) -> bool:
-    words = value if isinstance(value, list | tuple) else [value]
-    urls = [word for word in words if isinstance(word, str) and "://" in word and redacted(word) != word]
-    schemes = {split_scheme(url)[0] for url in urls}
-    return bool(schemes) and not schemes.isdisjoint([*ADAPTERS, *(plugin.name for plugin in installed_plugins())])
+def _is_store(url: str) -> bool:
+    return split_scheme(url)[0] in [*ADAPTERS, *(plugin.name for plugin in installed_plugins())]
 
 
 def usage_message(ctx: Any, error: Any) -> str:

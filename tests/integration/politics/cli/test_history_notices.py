@@ -94,3 +94,13 @@ def test_only_the_table_has_the_run_that_is_going(old_store):
         assert json.loads(politics("history", "shop", "--json", "--store", old_store).out) == []
         assert run_history("shop", store=old_store) == []
     assert outcomes("shop") == ["done"]
+
+
+@pytest.mark.parametrize("command", ["history", "status"])
+def test_url_in_the_place_of_a_name_is_a_usage_error_without_a_store(old_store, monkeypatch, command):
+    monkeypatch.delenv("POLITICS_STORE", raising=False)
+    name = "sqlite:///shop.db"
+    result = politics(command, name)
+    assert (result.status, "Write --store" in result.err) == (2, True)
+    write_history(old_store, name, ["done"])
+    assert politics(command, name, "--store", old_store).status == 0
