@@ -23,6 +23,7 @@ elif TOOL == "opentelemetry":
     trace.set_tracer_provider(TracerProvider())
     ThreadingInstrumentor().instrument()
 
+import itertools  # noqa: E402
 import json  # noqa: E402
 import logging.handlers  # noqa: E402
 import queue  # noqa: E402
@@ -54,8 +55,9 @@ def audit(has_ended):
 def credit_all(is_slow):
     if db.execute("SELECT 1 FROM paid").fetchone():
         return
-    for (account,) in db.execute("SELECT id FROM account").fetchall():
-        db.execute("UPDATE account SET balance = balance + 1 WHERE id = %s", (account,))
+    accounts = [account for (account,) in db.execute("SELECT id FROM account")]
+    for batch in itertools.batched(accounts, 1 if is_slow else len(accounts), strict=True):
+        db.execute("UPDATE account SET balance = balance + 1 WHERE id = ANY(%s)", [list(batch)])
         if is_slow:
             note("credited")
             time.sleep(0.2)
