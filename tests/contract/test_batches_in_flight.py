@@ -5,7 +5,7 @@ import contextlib
 import socket
 import tempfile
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import NamedTuple
 from unittest.mock import patch
@@ -18,6 +18,7 @@ from election.batching import BatchFailed, swap_in_batch
 from election.clock import SystemClock
 from election.record import MAX_CELL_BYTES, State
 from election.register import Swap
+from election.stores.connections.batches import BlockedCaller
 from election.stores.connections.combining_register import _combiner_of, submit
 from tests.support.certificates import make_certificates
 from tests.support.forks import in_fork
@@ -155,6 +156,25 @@ def test_silence_fails_the_batches_although_more_keep_coming(link):
         assert isinstance(first[0], BatchFailed)
 
 
+def assert_held_back(link, pool, name):
+    arrival = pool.submit(until, lambda: link.direct.read(name))
+    assert not wait([arrival], timeout=0.3).done
+
+
+@only("redis")
+def test_nothing_overtakes_the_write_of_an_interrupted_caller(link):
+    def interrupt(*_args):
+        until(lambda: link.direct.read("interrupted"))
+        raise KeyboardInterrupt
+
+    with ThreadPoolExecutor() as pool, link.proxy.holding(link.proxy.answers):
+        link.post("first")
+        with patch.object(BlockedCaller, "wait", interrupt), pytest.raises(KeyboardInterrupt):
+            swap_in_batch(link.register, "interrupted", b"data", None)
+        link.write("later")
+        assert_held_back(link, pool, "later")
+
+
 @only(*PLAIN)
 def test_thread_that_waits_for_the_connection_goes_before_later_batches(link):
     queue = _combiner_of(link.register)._queue
@@ -163,7 +183,7 @@ def test_thread_that_waits_for_the_connection_goes_before_later_batches(link):
         renewal = pool.submit(link.register.swap_many, [Swap("b", b"data", None)])
         until(lambda: queue.has_waiters)
         later = link.write("c")
-        assert link.direct.read("c") is None
+        assert_held_back(link, pool, "c")
     assert renewal.result() == [link.direct.version("b")]
     assert until(lambda: later) == [link.direct.version("c")]
 
