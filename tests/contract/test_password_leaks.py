@@ -17,7 +17,7 @@ from tests.support import plugin_store
 from tests.support.accounts import Account
 from tests.support.commands import politics
 from tests.support.processes import ROOT, free_port
-from tests.support.sentry_program import USES
+from tests.support.sentry_program import BROKER_USES, USES
 from tests.support.servers.base import data_directory
 from tests.support.servers.etcd import Etcd
 from tests.support.servers.memcached import Memcached
@@ -193,6 +193,13 @@ def test_library(url: str, tmp_path: Path) -> None:
     assert {event["tags"]["use"] for event in program.events()} == USES.keys()
     raised = [event["exception"]["values"][-1] for event in program.events() if "exception" in event]
     assert [error["value"] for error in raised if error["module"] is None] == []  # such as a typo in the program
+
+
+def test_broker(tmp_path: Path) -> None:
+    with Program(tmp_path, f"amqp://app:{MARK}@127.0.0.1:{free_port()}/shop", "broker") as program:
+        assert program.process.wait(10 * DEADLINE) == 0, program.text[-2000:]
+    program.assert_no_leak()
+    assert {event["tags"]["use"] for event in program.events()} == BROKER_USES.keys()
 
 
 @on("postgresql, refused", nightly=faults_of(*SERVERS))

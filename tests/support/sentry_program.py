@@ -1,8 +1,8 @@
 """An application with Sentry's defaults, whose events go to the file `$EVENTS`. Each log record is an event too.
 
-`python -m tests.support.sentry_program library` uses the store `$URL` through each part of the API. Any other
-arguments are those of `politics`. The program's own variables and source never hold the URL, so a password in an event
-has come through us.
+`python -m tests.support.sentry_program library` uses the store `$URL` through each part of the API, and with
+`broker` that URL is RabbitMQ's. Any other arguments are those of `politics`. The program's own variables and source
+never hold the URL, so a password in an event has come through us.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from sentry_sdk.transport import Transport
 import politics
 import politics.__main__
 from politics.jobs import Jobs, Queue
-from tests.support.waiting import DEADLINE
+from tests.support.waiting import DEADLINE, until
 
 has_logged = threading.Event()
 
@@ -131,8 +131,28 @@ USES = {
 }
 
 
-def use_library():
-    for name, use in USES.items():
+def consumer(*, broker=url, queue="orders"):
+    from politics.integrations.amqp import ElectedConsumer
+
+    return ElectedConsumer(broker(), queue, lambda _message, _term: None, store="memory://", announce=False)
+
+
+def use_consumer():
+    with consumer():
+        until(lambda: "cannot consume" in Path(os.environ["EVENTS"]).read_text())
+
+
+BROKER_USES = {
+    "outage": use_consumer,
+    "bad queue": lambda: consumer(queue=""),
+    "bad queue, with a list of URLs": lambda: consumer(broker=lambda: [url(), url()], queue=""),
+    "bad option": lambda: consumer(broker=lambda: f"{url()}?ssl_cert_reqs=perhaps"),
+    "bad second URL": lambda: consumer(broker=lambda: f"{url()};{url()}?ssl_cert_reqs=perhaps"),
+}
+
+
+def use_each(uses):
+    for name, use in uses.items():
         sentry_sdk.get_global_scope().set_tag("use", name)
         try:
             use()
@@ -143,6 +163,8 @@ def use_library():
 if __name__ == "__main__":
     start_sentry()
     if sys.argv[1] == "library":
-        use_library()
+        use_each(USES)
+    elif sys.argv[1] == "broker":
+        use_each(BROKER_USES)
     else:
         politics.__main__.main()

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any, Self
 
 from election import LeaseTerm
+from election.runtime.driver_calls import DriverCall
 from politics.integrations.rabbitmq.url import masked_if_ambiguous, tls_arguments, without_tls_options
 
 URL_ERRORS = (ValueError, KeyError, TypeError, ImportError, AttributeError)
@@ -28,7 +29,8 @@ def establish(broker: Any) -> Any:
         except ValueError as exc:
             raise ConnectionError(str(exc)) from None
     try:
-        return transport.establish_connection()
+        with DriverCall():
+            return transport.establish_connection()
     except UnicodeError:  # it quotes the name, which may be part of a password
         raise ConnectionError("the URL's host name is invalid") from None
     finally:
