@@ -1,5 +1,6 @@
 """Keeps a store's password on the command line out of messages, and out of what an error tracker reports."""
 
+import os
 import shlex
 import sys
 from typing import Any
@@ -8,13 +9,15 @@ import typer
 
 lazy from election.stores.adapters import ADAPTERS
 lazy from election.stores.plugins import installed_plugins
+lazy from election.stores.urls.parsing import trim_url
 lazy from election.stores.urls.passwords import redacted
 lazy from election.stores.urls.plugin_urls import shown_url
 lazy from election.stores.urls.schemes import split_scheme
 lazy from election.stores.urls.secret_url import hide_password
 lazy from politics.cli.common import lacks_store
 
-_STORE_OPTIONS = ("--store", "--database", "--jobs")
+_STORE_OPTIONS = {"--store": "POLITICS_STORE", "--database": "POLITICS_JOBS", "--jobs": "POLITICS_JOBS"}
+"""Each option that takes a store's URL, and the environment variable that can hold it instead."""
 _PASSED_ON = ("-- COMMAND", "ARG")
 """The metavars of arguments that are meant for another program."""
 _WORDS_KEY = "politics.words"
@@ -46,12 +49,20 @@ def protect_parameters(ctx: Any) -> None:
         words = value if isinstance(value, list | tuple) else [value]
         urls = [word for word in words if isinstance(word, str) and "://" in word]
         if flag in _STORE_OPTIONS:
-            ctx.params[param.name] = hide_password(value)
+            ctx.params[param.name] = hide_password(_unmasked(value, _STORE_OPTIONS[flag]))
         elif param.metavar not in _PASSED_ON and any(redacted(url) != url and _is_store(url) for url in urls):
             name = flag if flag.startswith("-") else param.metavar
             raise typer.BadParameter(f"{name} must not be a store's URL with a password{advice}", ctx)
         elif has_no_store and param.metavar in ("GROUP", "NAME") and any(map(_is_store, urls)):
             raise typer.BadParameter(f"{param.metavar} is a store's URL{advice}", ctx)
+
+
+def _unmasked(url: object, variable: str) -> object:
+    """Return the environment variable's URL if `url` is its masked form, as in a command that we have suggested."""
+    if not isinstance(url, str) or "***" not in url:
+        return url
+    full_url = trim_url(os.environ.get(variable, ""))
+    return full_url if shown_url(full_url) == url else url
 
 
 def _is_store(url: str) -> bool:

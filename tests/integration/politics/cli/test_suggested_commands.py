@@ -7,7 +7,10 @@ import shlex
 import pytest
 
 from politics import FeedIncomplete, Group, Scheduler, feed, items
+from politics.jobs.databases.database import Database
 from tests.support.commands import politics
+from tests.support.processes import free_port
+from tests.support.servers.redis import RedisServer
 from tests.support.waiting import until
 
 
@@ -105,3 +108,39 @@ def test_commands_of_an_incomplete_feed_work_in_another_directory(tmp_path, monk
     listed, retried = paste(str(raised.value))
     assert "no address" in listed.out
     assert retried.status == 0
+
+
+def test_command_takes_its_password_only_from_a_variable_with_the_same_store(caplog, monkeypatch):
+    with RedisServer() as server, caplog.at_level(logging.INFO, "politics"):
+        server.client.config_set("requirepass", "k7Qw2zXp9v")
+        staging = Deployment(f"redis://:k7Qw2zXp9v@{server.address}?prefix=staging")
+        monkeypatch.setenv("POLITICS_STORE", staging.store)
+        with staging.jobs:
+            until(lambda: staging.group.status().next_run)
+            staging.group.pause()
+            [line] = until(lambda: [line for line in caplog.messages if "paused by an operator" in line])
+
+            monkeypatch.setenv("POLITICS_STORE", staging.store.replace("staging", "production"))
+            [in_status] = staging.suggested()
+            for refused in (*paste(line), politics(*in_status)):
+                assert "Write the real password" in refused.said
+            assert staging.group.status().paused
+
+            monkeypatch.setenv("POLITICS_STORE", staging.store)
+            assert [result.status for result in paste(line)] == [0]
+            assert not staging.group.status().paused
+    assert "k7Qw2zXp9v" not in caplog.text + shlex.join(in_status)
+
+
+def test_command_for_a_queue_takes_its_password_from_the_variable():
+    url = f"postgresql://app:k7Qw2zXp9v@127.0.0.1:{free_port()}/shop"
+    words = ["jobs", "list", *shlex.split(Database(url).where)]
+    assert words[2:] == ["--database", url.replace("k7Qw2zXp9v", "***")]
+    assert "Connection refused" in politics(*words, POLITICS_JOBS=url).said
+    assert "Write the real password" in politics(*words, POLITICS_JOBS=f"{url}2").said
+
+
+def test_forget_says_how_to_clear_a_group_whose_record_is_lost(tmp_path):
+    store = f"sqlite:///{tmp_path}/leases.db"
+    politics("lock", "stock", "--store", store, "--", "true")
+    assert "restart the dashboard" in politics("forget", "mailer", "--yes", "--store", store).said
