@@ -2,14 +2,18 @@
 
 import contextlib
 import random
+import socket
+import time
 import traceback
 from collections.abc import Callable
 from typing import Any
 
 import pytest
+import yaml
 
 from election import StoreUnavailable, open_register
-from politics import Lock
+from election.stores.quorum.parallel import Link
+from politics import Lock, TokenWorker
 from politics.jobs import Queue
 from tests.contract.conftest import Stores, each_store, with_a_server
 from tests.support.alarms import Alarm, alarm_soon
@@ -63,3 +67,26 @@ def test_error_that_the_caller_is_handling_keeps_its_variables() -> None:
             open_register(f"redis://127.0.0.1:{free_port()}").read("stock")
         *_, (frame, _line) = traceback.walk_tb(error.__traceback__)
     assert frame.f_locals == {"customer": "Alice"}
+
+
+def test_timeout_of_a_signal_handler_is_not_a_failure_of_a_quorums_server() -> None:
+    class Interrupted(socket.socket):
+        def recv(self, *_: int) -> bytes:
+            time.sleep(DEADLINE)  # a real read does not block, so a signal rarely meets it
+            return b""
+
+    link = Link(0, "127.0.0.1", free_port(), DEADLINE)
+    link.socket = Interrupted()
+    with pytest.raises(Alarm), alarm_soon():
+        link.receive()
+    assert (link.socket, link.error) == (None, "")
+
+
+def test_workers_store_is_a_plain_string() -> None:
+    class Mailer(TokenWorker):
+        group = "mailer"
+
+        def perform(self, term: object) -> None: ...
+
+    url = f"redis://:secret@127.0.0.1:{free_port()}"
+    assert yaml.safe_load(yaml.safe_dump(Mailer(store=url).store)) == url

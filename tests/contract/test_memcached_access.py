@@ -406,3 +406,10 @@ def test_server_that_speaks_only_the_binary_protocol_of_sasl_is_named(url: str) 
     """`-S` implies `-B binary`, and not every build of memcached has it."""
     with RestrictedMemcached("-B", "binary") as server, client(url.format(server.address)) as register:
         assert "SASL" in str(read_error(register))
+
+
+def test_quorum_names_sasl_too() -> None:
+    with contextlib.ExitStack() as stack:
+        addresses = [stack.enter_context(RestrictedMemcached("-B", "binary")).address for _ in range(3)]
+        register = stack.enter_context(client(f"quorum+memcached://{','.join(addresses)}"))
+        assert "SASL" in str(read_error(register))

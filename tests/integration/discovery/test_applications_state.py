@@ -8,6 +8,7 @@ import threading
 import pytest
 
 from discovery.remote import Address, Client, Proxy, Server
+from discovery.rings.space import RemoteEvents
 from tests.support.alarms import Alarm, alarm_soon
 from tests.support.processes import ROOT, run
 from tests.support.waiting import DEADLINE
@@ -51,3 +52,18 @@ def test_timeout_of_a_signal_handler_interrupts_the_wait_for_a_greeting():
         proxy = Proxy(client, Address("id", *silent.getsockname()))
         with pytest.raises(Alarm), alarm_soon():
             proxy.wait()
+
+
+def test_timeout_of_a_signal_handler_interrupts_the_wait_for_an_event():
+    may_yield = threading.Event()
+
+    class Quiet:
+        def events(self):
+            may_yield.wait(DEADLINE)
+            yield ["close", None]
+
+    with Server() as server, Client() as client:
+        events = RemoteEvents(Proxy(client, Address.parse(server.serve(Quiet()))).events())
+        with pytest.raises(Alarm), alarm_soon():
+            events.get()
+        may_yield.set()
