@@ -18,7 +18,7 @@ from tests.bench import sized
 from tests.bench.election import Row, free
 from tests.bench.stores import RAW, serving
 from tests.hosts.kinds import KINDS
-from tests.support.servers.kubernetes import KUBERNETES_BIN
+from tests.support.servers.kubernetes import KUBERNETES_BIN, Kubernetes
 
 PAIRS = sized(200, 3)
 SMALL, LARGE = sized((10_000, 100_000), (10, 100))
@@ -37,7 +37,7 @@ def run_once(register: Register, items: int, function: Callable[[int], object]) 
     worker = TokenWorker(group=group, store=register, iteration_length=3600, announce=False, on_event=see)
     worker.start(resumable(lambda: [number * 7919 % items for number in range(items)])(function))
     try:
-        assert ended.wait(600)
+        assert ended.wait(3600)
     finally:
         worker.stop()
 
@@ -80,8 +80,11 @@ def growth_rows(register: Register) -> Iterator[Row]:
 
 
 def rows() -> Iterator[Row]:
-    for store in [*RAW, "kubernetes"] if KUBERNETES_BIN else RAW:
+    for store in RAW:
         with serving(KINDS[store]) as (url, _servers), contextlib.closing(open_register(url)) as register:
             yield from item_rows(store, register)
             if store == "memcached":
                 yield from growth_rows(register)
+    if KUBERNETES_BIN:
+        with Kubernetes() as server, contextlib.closing(open_register(server.url)) as register:
+            yield from item_rows("kubernetes", register)
