@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import functools
 import threading
 
@@ -369,3 +370,31 @@ def test_run_that_is_stopped_during_its_last_item_is_the_last_success(ledger, fa
         worker.stop()
     (_, first_tick), (last_success, _) = periods
     assert (ledger.done, last_success) == (ITEMS * 2, first_tick)
+
+
+def decline(item):
+    raise ConnectionError("declined")
+
+
+async def decline_async(item):
+    decline(item)
+
+
+@pytest.mark.parametrize("function", [decline, decline_async])
+def test_traceback_names_the_item_but_the_stored_error_does_not(start, fake_clock, own_log, function):
+    start(resumable(lambda: ["ann@example.com"])(function))
+    fake_clock.advance(30)
+    assert "key 'ann@example.com'" in own_log.text
+    assert status().failures.error == Group(NAME).history()[0].error == "ConnectionError: declined"
+
+
+def test_frozen_exception_passes_through_unchanged():
+    @dataclasses.dataclass(frozen=True)
+    class Declined(Exception):
+        pass
+
+    def refuse(item):
+        raise Declined
+
+    with pytest.raises(Declined):
+        resumable(lambda: [1])(refuse)(FakeTerm())
