@@ -11,7 +11,7 @@ from election.runtime.randomness import lend_own_random, own_random
 
 @contextlib.contextmanager
 def importing_with_own_random() -> Iterator[None]:
-    """Wrap the import of zeroconf. Some of its compiled modules bind `random.randint` then, for good.
+    """Wrap the import of zeroconf. Some of its compiled modules bind `random.randint` as they load.
 
     They get a function that behaves like the original, except on a beacon's thread.
     """

@@ -1,4 +1,4 @@
-"""Keeps a store's password out of the `repr` of our variables. Error trackers such as Sentry send those of each frame.
+"""Keeps a store's password out of the `repr` of our variables. Error trackers such as Sentry send them for each frame.
 
 Every public function that takes a store URL first replaces it with `hide_password(store)`. Code that takes the URL
 apart, or gives the password to a driver, runs inside a `DriverCall` (`election/runtime/driver_calls.py`).

@@ -112,7 +112,7 @@ class IncidentLog:
     ongoing: dict[str, dict[str, Incident]] = field(default_factory=dict)
     """Open incidents, by group or queue and then by kind."""
     past: deque[Incident] = field(default_factory=lambda: deque(maxlen=MAX_INCIDENTS))
-    """The latest resolved incident of each group and kind, and those of the store itself, oldest first."""
+    """The latest resolved incident of each group and kind, and the store's own incidents, oldest first."""
     _undecided: dict[str, Incident] = field(default_factory=dict)
     """The failures whose job is running again, by group. They are listed as resolved, and reopened if it fails too."""
     _first_poll: float | None = None
