@@ -8,6 +8,7 @@ import pytest
 from election import LeadershipLost, Lock, NotElected, ReadWriteLock, Semaphore, exclusive, look
 from election.clock import SystemClock
 from election.record import State
+from election.term import GC_HANDOVER_WAIT_SECONDS
 from election.testing import FaultyStore
 from politics import TokenWorker
 from tests.support.waiting import DEADLINE, until
@@ -182,8 +183,9 @@ def test_closing_an_async_generator_waits_for_the_release(closer):
         rows = stream()
         generators.append(rows)
         await anext(rows)
-        # The release cannot finish unless the loop runs meanwhile.
-        link.before = lambda _method: asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result(DEADLINE)
+        # The release is slow, and cannot finish unless the loop runs meanwhile.
+        delay = 2 * GC_HANDOVER_WAIT_SECONDS
+        link.before = lambda _method: asyncio.run_coroutine_threadsafe(asyncio.sleep(delay), loop).result(DEADLINE)
         if closer == "its own task":
             await rows.aclose()
         elif closer == "another task":
