@@ -16,6 +16,8 @@ import uvloop
 from election import Lock, NotElected, Register, Semaphore, StoreUnavailable, look
 from election.batching import BatchFailed, swap_in_batch
 from election.clock import SystemClock
+from election.lease import LeasePolicy
+from election.locks.claims import new_claim
 from election.record import MAX_CELL_BYTES, State
 from election.register import Swap
 from election.stores.connections.batches import BlockedCaller
@@ -27,7 +29,7 @@ from tests.support.registers import client, retry_until_available, with_timeout
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.proxy import Proxy
 from tests.support.servers.redis import RedisServer, ReplicatedRedis, Sentinel
-from tests.support.waiting import DEADLINE, SOON, until
+from tests.support.waiting import DEADLINE, SOON, STEADY_TTL, until
 
 TTL = 600
 """A test that had to wait for such a lease to expire would fail."""
@@ -306,6 +308,32 @@ def test_lease_of_a_task_counts_from_before_its_claim(link):
         assert await task < landed_by
 
     asyncio.run(main())
+
+
+@only(*PLAIN)
+def test_claim_is_renewed_while_other_tasks_block_the_loop(link):
+    link.free("order")
+
+    async def main():
+        task = asyncio.create_task(use(Lock("order", store=link.register, ttl=STEADY_TTL)))
+        await asyncio.sleep(0)
+        until(lambda: link.state("order") is State.HELD)
+        claimed = link.direct.version("order")
+        until(lambda: link.direct.version("order") != claimed, "a renewal")
+        assert await task
+
+    asyncio.run(main())
+    assert link.state("order") is State.OPEN
+
+
+@only("redis")
+def test_claim_that_is_withdrawn_before_its_response_starts_no_term(link):
+    link.free("order")
+    memory = link.lock("order")._memory(link.register)
+    claim = until(lambda: new_claim(link.register, "order", LeasePolicy(TTL), memory))
+    claim.withdraw()  # as after a signal handler's error in a task that has only just queued it
+    assert claim.take(float("inf")) is None
+    assert claim.winning_record()
 
 
 @only(*PLAIN)
