@@ -467,3 +467,41 @@ def test_batches_of_greenlets_overlap_unless_waiting_would_block_them_all(link, 
         status, output = process.result()
     assert status == 0, output
     assert f"60 turns, overlapping: {'without' not in library}" in output
+
+
+FORK_BEFORE_THE_TERM = """
+import os, sys
+from election import Lock
+from election.stores.redis.register import RedisRegister
+
+url, write = sys.argv[1:]
+if write == "_claim_alone":
+    Lock("first", store=url, ttl=600).acquire().resign()
+send = getattr(RedisRegister, write)
+child = None
+
+def send_and_fork(*args):  # like a greenlet that another one's fork finds waiting for its result
+    global child
+    setattr(RedisRegister, write, send)
+    result = send(*args)
+    child = os.fork()
+    if child:
+        os.waitpid(child, 0)
+    return result
+
+setattr(RedisRegister, write, send_and_fork)
+term = Lock("order", store=url, ttl=600).try_acquire()
+print("parent" if child else "child", "holds it:", bool(term and term.valid), flush=True)
+os._exit(0)
+"""
+
+
+@only("redis")
+@pytest.mark.parametrize("write", ["_claim_alone", "_swap_alone"])
+def test_lock_that_is_won_during_a_fork_belongs_only_to_the_parent(link, write):
+    link.free("first", "order")
+    with python(FORK_BEFORE_THE_TERM, link.url, write) as process:
+        status, output = process.result()
+    assert status == 0, output
+    assert "child holds it: False" in output
+    assert "parent holds it: True" in output
