@@ -264,7 +264,8 @@ BRIEF_COMMANDS = [
 def test_brief_commands(url: str) -> None:
     for command in BRIEF_COMMANDS:
         result = politics(*command.replace("URL", url).split(), **NO_MDNS)
-        assert result.status != 0, command
+        # `status` exits with 0 if it discovers another test's worker.
+        assert result.status != 0 or "unreachable" in result.out, command
         assert "--help" not in result.said, command
         assert MARK not in result.out + result.err, command
 

@@ -485,6 +485,8 @@ def events(stage: Stage) -> None:
             term.check()
 
     with Rehearsal() as test:
+        with Slots(on_event=note), Buckets(on_event=note):  # a deployment interrupts their first iteration
+            test.clock.advance(15)
         for kind in (Slots, Ticks, Buckets):
             test.two_workers(kind, on_event=note)
         test.clock.advance(200)

@@ -34,8 +34,9 @@ def lab(store, tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def warnings(own_log):
-    return lambda: [message for message in own_log.messages if "already borrowed" in message]
+def warnings(caplog):
+    """Not `own_log`, because a task's wait may reuse a thread of an earlier test."""
+    return lambda: [message for message in caplog.messages if "already borrowed" in message]
 
 
 def wait_in_vain(loan):

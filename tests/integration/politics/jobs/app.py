@@ -37,6 +37,13 @@ def rest() -> int:
     return current_job().attempt
 
 
+@jobs.task
+def block() -> None:
+    """Unlike `rest`, this has no loop at which a shutdown could stop it."""
+    note("block")
+    time.sleep(600)
+
+
 @jobs.task(queue="alone", retries=2, backoff=0)
 def poison() -> None:
     note(f"poison {os.getpid()}")

@@ -81,15 +81,15 @@ def test_first_signal_lets_running_jobs_finish(site: Site) -> None:
 
 
 def test_second_signal_releases_running_jobs(site: Site) -> None:
-    job, worker = site.later("rest"), site.work("--queues", "default")
-    site.wait("rest")
+    job, worker = site.later("block"), site.work("--queues", "default")
+    site.wait("block")
     worker.popen.send_signal(signal.SIGINT)
     worker.line("SIGINT: stopping")
     worker.popen.send_signal(signal.SIGINT)
     code, log = worker.result()
     assert code == 124
     assert "releasing it" in log
-    site.jobs.task(name="rest")(lambda: current_job().attempt)
+    site.jobs.task(name="block")(lambda: current_job().attempt)
     with JobWorker(site.jobs):
         assert job.result(DEADLINE) == 2
 
