@@ -61,7 +61,7 @@ def test_links_point_to_project_files_under_the_project_url(tmp_path: Path) -> N
 
 def test_every_dependency_has_a_lower_bound() -> None:
     for requirement in itertools.chain(PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()):
-        assert re.fullmatch(r"politics\[[\w,]+\]|[\w-]+(\[[\w,]+\])?[>=]=[\d.]+(,<\d+)?", requirement)
+        assert re.fullmatch(r"politics\[[\w,]+\]|[\w-]+(\[[\w,]+\])?[>=]=[\d.]+(b\d+)?(,<\d+)?", requirement)
 
 
 def test_extras_are_documented_and_installed_from_a_checkout() -> None:

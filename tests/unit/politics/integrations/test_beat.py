@@ -504,13 +504,12 @@ def test_standby_keeps_one_notification_stream() -> None:
     app.conf.update(politics_store=store, politics_announce=False, politics_group="beats", result_expires=None)
     beat = LeaderScheduler(app)
     with Candidate(store, "beats").campaign() as term:
-        held = len(store._process.get().watches["beats"])
-        beat.tick()
-        assert len(store._process.get().watches["beats"]) == held + 1
-        beat.tick()
-        assert len(store._process.get().watches["beats"]) == held + 1
+        watches = store._process.get().watches
+        for _ in range(2):
+            beat.tick()
+            assert len(watches["beats"]) == 1
         beat.close()
-        assert len(store._process.get().watches["beats"]) == held
+        assert not watches.get("beats")
         assert term.valid
 
 
