@@ -33,7 +33,7 @@ def add_finished_jobs(queue: Queue, count: int) -> None:
 
 
 def statement_in_the_manual() -> str:
-    page = (ROOT / "docs/jobs.md").read_text()
+    page = (ROOT / "docs/upgrades.md").read_text()
     (statement,) = re.findall(r"^ {4}(CREATE INDEX .*);$", page, re.MULTILINE)
     return statement
 
