@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from discovery import interfaces as system
 from election.clock import uptime
+from election.runtime.signals import is_from_signal_handler
 from election.values.environment import read_variable
 
 Interface = IPv4Interface | IPv6Interface
@@ -229,12 +230,15 @@ def _resolve(host: str) -> None:
 
 def source_address_for(host: str) -> str:
     """Return the local address that routes to `host`, or an empty string if there is no route. Sends nothing."""
-    with contextlib.suppress(OSError, UnicodeError):
+    try:
         family, socket_type, _, _, endpoint = socket.getaddrinfo(host, _ANY_PORT, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, socket_type) as probe:
             probe.connect(endpoint)  # connecting a UDP socket sends nothing
             return str(probe.getsockname()[0])
-    return ""
+    except (OSError, UnicodeError) as exc:
+        if is_from_signal_handler(exc):
+            raise
+        return ""
 
 
 def sort_by_reachability(hosts: Sequence[str]) -> list[str]:

@@ -1,7 +1,9 @@
 """A store and its driver leave the application's random numbers, signal handlers and exceptions alone."""
 
 import contextlib
+import math
 import random
+import select
 import socket
 import time
 import traceback
@@ -15,6 +17,7 @@ from election import StoreUnavailable, open_register
 from election.stores.quorum.parallel import Link
 from politics import Lock, TokenWorker
 from politics.jobs import Queue
+from politics.jobs.databases import server_pool
 from tests.contract.conftest import Stores, each_store, with_a_server
 from tests.support.alarms import Alarm, alarm_soon
 from tests.support.processes import free_port
@@ -47,12 +50,24 @@ def test_timeout_of_a_signal_handler_is_not_taken_for_an_outage(stores: Stores, 
 @pytest.mark.parametrize(
     "kind", [pytest.param(kind, marks=pytest.mark.xdist_group(kind)) for kind in ("postgresql", "mysql")]
 )
-def test_timeout_of_a_signal_handler_passes_through_the_queue(kind: str, server_of: Callable[[str], Any]) -> None:
+@pytest.mark.parametrize("idle_seconds", [0.0, math.inf], ids=["in the probe", "in the statement"])
+def test_timeout_of_a_signal_handler_passes_through_the_queue(
+    kind: str, idle_seconds: float, server_of: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server_pool, "PROBE_AFTER_IDLE_SECONDS", idle_seconds)
     server = server_of(kind)
     with contextlib.closing(Queue(server.url)) as queue, contextlib.ExitStack() as stack:
+        queue.size()
         server.freeze()
         stack.callback(server.thaw)
         with pytest.raises(Alarm), alarm_soon():
+            queue.put("letter")
+
+
+def test_timeout_of_a_signal_handler_does_not_send_the_queue_to_the_next_server() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"mysql://root@127.0.0.1:{silent.getsockname()[1]},127.0.0.1:{free_port()}/shop?timeout={DEADLINE:g}"
+        with pytest.raises(Alarm), alarm_soon(lambda: select.select([silent], [], [], DEADLINE)), Queue(url) as queue:
             queue.put("letter")
 
 

@@ -2,15 +2,17 @@
 
 import json
 import socket
+import threading
 from typing import Any
 
 import pytest
 
+from tests.support.alarms import Alarm, alarm_soon
 from tests.support.commands import politics
 from tests.support.registers import client, permanent_error
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.memcached_proxy import MemcachedProxy
-from tests.support.waiting import SOON
+from tests.support.waiting import DEADLINE, SOON
 
 TWO_NODES = b"one.example.com|192.0.2.1|11211 two.example.com||11211"
 
@@ -29,6 +31,26 @@ class ClusterNode(MemcachedProxy):
             raise ConnectionError
         listing = b"1\n%b\n" % self.nodes
         return b"CONFIG cluster 0 %d\r\n%b\r\nEND\r\n" % (len(listing), listing)
+
+
+class FallsSilent(MemcachedProxy):
+    """Responds to nothing after the discovery command, whose response is `last_response`."""
+
+    def __init__(self, server: Memcached, last_response: bytes) -> None:
+        super().__init__(server)
+        self.last_response = last_response
+        self.is_silent = False
+        self.has_ignored = threading.Event()
+
+    def answer(self, line, more, backends):
+        if line.startswith(b"config get cluster"):
+            self.is_silent = True
+            if self.last_response:
+                return self.last_response
+        if not self.is_silent:
+            return super().answer(line, more, backends)
+        self.has_ignored.set()
+        return b""
 
 
 @pytest.fixture(autouse=True)
@@ -63,6 +85,17 @@ def test_only_a_possible_cluster_endpoint_is_refused(own_memcached, hosts, nodes
         else:
             with client(url) as register:
                 assert register.swap("a", b"", None)
+
+
+@pytest.mark.parametrize("last_response", [b"", b"ERROR\r\n"], ids=["for a cluster", "for a load balancer"])
+def test_timeout_of_a_signal_handler_interrupts_the_check(own_memcached, last_response):
+    with (
+        FallsSilent(own_memcached, last_response) as node,
+        client(f"memcached://127.0.0.1:{node.port}?timeout={DEADLINE:g}") as register,
+        pytest.raises(Alarm),
+        alarm_soon(lambda: node.has_ignored.wait(DEADLINE)),
+    ):
+        register.read("a")
 
 
 def test_doctor_reports_a_cluster_endpoint(own_memcached):

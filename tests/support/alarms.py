@@ -3,7 +3,7 @@
 import contextlib
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 ALARM_SECONDS = 0.3
 """Long enough for the block to have begun its wait. If it has not, the exception only takes an easier way out."""
@@ -14,14 +14,22 @@ class Alarm(TimeoutError):
 
 
 @contextlib.contextmanager
-def alarm_soon() -> Iterator[None]:
-    """Interrupt a block on the main thread with `Alarm`. pytest-timeout has SIGALRM, so this uses another signal."""
+def alarm_soon(after: Callable[[], object] = lambda: None) -> Iterator[None]:
+    """Interrupt a block on the main thread with `Alarm`, but not before `after` has returned.
+
+    pytest-timeout has SIGALRM, so this uses another signal.
+    """
+    thread = threading.get_ident()
+
+    def send() -> None:
+        after()
+        signal.pthread_kill(thread, signal.SIGUSR1)
 
     def interrupt(*_: object) -> None:
         raise Alarm("too slow")
 
     previous = signal.signal(signal.SIGUSR1, interrupt)
-    timer = threading.Timer(ALARM_SECONDS, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
+    timer = threading.Timer(ALARM_SECONDS, send)
     try:
         timer.start()
         yield

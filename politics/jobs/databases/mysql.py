@@ -19,6 +19,8 @@ from urllib.parse import SplitResult, parse_qsl
 from sqlalchemy import Connection, Double, literal_column
 
 from election.errors import StoreUnavailable, StoreUnusable
+from election.runtime.driver_calls import DriverCall
+from election.runtime.signals import is_from_signal_handler
 from election.stores.connections.credentials import ProvidedLogin
 from election.stores.connections.idle_connection import IDLE_TRANSACTION_SECONDS
 from election.stores.mysql import access
@@ -140,15 +142,18 @@ class MySQLServer(DatabaseServer):
         errors = list[Exception]()
         for endpoint in settings.endpoints:
             try:
-                connection, descriptor = open_connection(settings, endpoint, self._path, self._tls, login, **options)
-                self._sockets[connection] = descriptor
-                for setting in SESSION_SETTINGS:
-                    connection.query(setting)
-                if len(settings.endpoints) == 1 or not _is_read_only(connection):
-                    return connection
+                with DriverCall():
+                    connection, fileno = open_connection(settings, endpoint, self._path, self._tls, login, **options)
+                    self._sockets[connection] = fileno
+                    for setting in SESSION_SETTINGS:
+                        connection.query(setting)
+                    if len(settings.endpoints) == 1 or not _is_read_only(connection):
+                        return connection
                 connection.close()
                 errors.append(OSError(f"{endpoint[0]}:{endpoint[1]} is read-only"))
             except (self.errors, OSError) as exc:
+                if is_from_signal_handler(exc):
+                    raise
                 errors.append(exc)
             except (ValueError, RuntimeError) as exc:  # a TLS file or a dependency of PyMySQL is missing
                 raise StoreUnavailable(

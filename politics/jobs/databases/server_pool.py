@@ -18,7 +18,9 @@ from sqlalchemy import Connection, create_engine
 from sqlalchemy.engine import Dialect
 from sqlalchemy.pool import NullPool
 
+from election.runtime.driver_calls import DriverCall
 from election.runtime.forks import ProcessLocal
+from election.runtime.signals import is_from_signal_handler
 from election.stores.connections.credentials import pop_login_source
 from election.stores.connections.idle_connection import is_readable
 from politics.jobs.databases.fair_semaphore import FairSemaphore
@@ -197,9 +199,13 @@ class DatabaseServer(abc.ABC):
                     return connection
                 try:
                     if not self.is_closed(connection):
-                        self._probe(driver, PROBE_TIMEOUT_SECONDS)
+                        with DriverCall():
+                            self._probe(driver, PROBE_TIMEOUT_SECONDS)
                         return connection
-                except self.errors, OSError:
+                except (self.errors, OSError) as error:
+                    if is_from_signal_handler(error):
+                        _drop(connection)
+                        raise
                     self._close(idle)  # the others use the same route and have been idle even longer
                 except BaseException:  # e.g. Ctrl-C, which may leave the probe's response unread
                     _drop(connection)

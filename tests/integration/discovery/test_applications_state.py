@@ -4,9 +4,11 @@ import secrets
 import socket
 import sys
 import threading
+import time
 
 import pytest
 
+from discovery.addresses import source_address_for
 from discovery.remote import Address, Client, Proxy, Server
 from discovery.rings.space import RemoteEvents
 from tests.support.alarms import Alarm, alarm_soon
@@ -52,6 +54,12 @@ def test_timeout_of_a_signal_handler_interrupts_the_wait_for_a_greeting():
         proxy = Proxy(client, Address("id", *silent.getsockname()))
         with pytest.raises(Alarm), alarm_soon():
             proxy.wait()
+
+
+def test_timeout_of_a_signal_handler_interrupts_the_search_for_a_route(monkeypatch):
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: time.sleep(DEADLINE))
+    with pytest.raises(Alarm), alarm_soon():
+        source_address_for("ring.example.com")
 
 
 def test_timeout_of_a_signal_handler_interrupts_the_wait_for_an_event():
