@@ -34,7 +34,12 @@ def politics(*words: object, cwd: Path | None = None, **environment: str) -> Res
     try:
         os.chdir(cwd or folder)
         # After status 124, the command would end this process five seconds later, during another test.
-        with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err), patch("politics.cli._force_exit"):
+        with (
+            contextlib.redirect_stdout(out),
+            contextlib.redirect_stderr(err),
+            patch("politics.cli._force_exit"),
+            patch("politics.runtime.command_line._removed_arguments", []),
+        ):
             status = _status()
     finally:
         sys.argv, sys.path[:] = argv, path

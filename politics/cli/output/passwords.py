@@ -2,11 +2,11 @@
 
 import os
 import shlex
-import sys
 from typing import Any
 
 import typer
 
+from politics.runtime.command_line import remove_arguments
 lazy from election.stores.adapters import ADAPTERS
 lazy from election.stores.plugins import installed_plugins
 lazy from election.stores.urls.parsing import trim_url
@@ -20,15 +20,14 @@ _STORE_OPTIONS = {"--store": "POLITICS_STORE", "--database": "POLITICS_JOBS", "-
 """Each option that takes a store's URL, and the environment variable that can hold it instead."""
 _PASSED_ON = ("-- COMMAND", "ARG")
 """The metavars of arguments that are meant for another program."""
+_SERVICE_OPTION = "--url"
+"""A registered service may be a database. `Registry.register` refuses its password, with advice of its own."""
 _WORDS_KEY = "politics.words"
 
 
 def take_command_line(ctx: Any, words: list[str]) -> None:
-    """Hide the passwords in `words`, which the parser is about to read, and remove our arguments from `sys.argv`.
-
-    A job's `argparse` would read them there, and Sentry sends `sys.argv` with every event.
-    """
-    del sys.argv[1:]
+    """Hide the passwords in `words`, which the parser is about to read, and remove our arguments from `sys.argv`."""
+    remove_arguments()
     words[:] = [hide_password(word) if "://" in word else word for word in words]
     ctx.meta[_WORDS_KEY] = words.copy()
 
@@ -50,7 +49,9 @@ def protect_parameters(ctx: Any) -> None:
         urls = [word for word in words if isinstance(word, str) and "://" in word]
         if flag in _STORE_OPTIONS:
             ctx.params[param.name] = hide_password(_unmasked(value, _STORE_OPTIONS[flag]))
-        elif param.metavar not in _PASSED_ON and any(redacted(url) != url and _is_store(url) for url in urls):
+        elif param.metavar in _PASSED_ON or flag == _SERVICE_OPTION:
+            continue
+        elif any(redacted(url) != url and _is_store(url) for url in urls):
             name = flag if flag.startswith("-") else param.metavar
             raise typer.BadParameter(f"{name} must not be a store's URL with a password{advice}", ctx)
         elif has_no_store and param.metavar in ("GROUP", "NAME") and any(map(_is_store, urls)):

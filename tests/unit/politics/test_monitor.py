@@ -141,6 +141,20 @@ def test_gauges_of_a_killed_process_expire_and_its_totals_stay(monkeypatch):
     assert shared.read() == ({"runs": 3, "last": 9}, {"alive": {"leads": 0}})
 
 
+def test_commands_that_differ_only_in_their_arguments_are_two_servers(tmp_path):
+    (tmp_path / "count.py").write_text(
+        "from politics.monitoring.shared_samples import SharedSamples\n"
+        "shared = SharedSamples(['shop'])\n"
+        "shared.write('one', gauges={}, increments={'runs': 1}, maxima={})\n"
+        "print(shared.read()[0]['runs'])\n"
+        "import os, sys; sys.stdout.flush(); os._exit(0)\n"
+    )
+    command = (sys.executable, "-m", "politics", "run", "count.py", "--store")
+    env = os.environ | {"TMPDIR": str(tmp_path)}
+    outputs = [run(*command, f"sqlite:///{tmp_path}/{name}.db", cwd=tmp_path, env=env) for name in "aba"]
+    assert list(map(float, outputs)) == [1, 1, 2]
+
+
 def test_another_server_has_its_own_file_which_is_removed_once_abandoned(store, monkeypatch):
     SharedSamples(["shop"]).write("one", gauges={}, increments={"runs": 1}, maxima={})
     (abandoned,) = private_directory().iterdir()

@@ -245,6 +245,12 @@ def test_unknown_service_suggests_the_store(shop: Registry, monkeypatch: pytest.
     assert "--store" not in result(command, "--store", "memory://", *missing[1:])[1]
 
 
+@pytest.mark.parametrize("url", ["postgresql://app:hunter2@localhost/shop", "redis://hunter2@localhost"])
+def test_registered_database_with_a_password_is_not_taken_for_the_store(url: str) -> None:
+    code, output = result("register", "distributed://shop/Database", "--url", url, "--store", "memory://")
+    assert (code, "without it" in output, "--store" in output, "hunter2" in output) == (2, True, False, False)
+
+
 def test_service_that_is_known_over_mdns_suggests_no_store(shop: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("POLITICS_STORE", "redis://localhost:1")
     url = shop.register("Down", url="http://192.0.2.7", check=lambda: False)
