@@ -2,7 +2,7 @@
 
 import pytest
 
-from election import StoreUnavailable
+from election import StoreUnavailable, ask_to_resign
 from politics import Group, Scheduler, TokenWorker, run_history
 from politics.ops.status.polling.groups import GroupPoller
 from politics.ops.status.wording import last_run
@@ -218,3 +218,17 @@ def test_canceled_run_is_not_called_interrupted_after_a_restart(
     poller = GroupPoller(fake_store.link(), "", [NAME], list)
     (row,) = poller.for_screen(poller.poll())
     assert (last_run(row).outcome, len(deployment.terms)) == ("canceled", 1)
+
+
+def test_only_a_lost_lease_is_listed_as_lost_leadership(deployment, fake_clock, fake_store):
+    worker = deployment.start_and_wait_for_the_run(on_failover="rerun")
+    fake_store.cut()
+    fake_clock.advance(OUTAGE_SECONDS)
+    fake_store.heal()
+    fake_clock.advance(RECOVERY_SECONDS)
+    ask_to_resign(fake_store.link(), NAME)
+    fake_clock.advance(RECOVERY_SECONDS)
+    worker.stop()
+    stop, handover, outage = (run.error for run in run_history(NAME))
+    assert (stop, handover) == ("asked to stop", "asked to hand over")
+    assert "leadership lost" in outage
