@@ -9,7 +9,6 @@ third host runs that release until the last event.
 import contextlib
 import json
 import os
-import random
 import signal
 import sqlite3
 import subprocess
@@ -19,8 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.hosts import network
-from tests.hosts.kinds import KINDS
+from tests.hosts.store_network import start_store_network
 from tests.support.waiting import until
 
 HOSTS = ("host1", "host2", "host3")
@@ -57,16 +55,7 @@ class Shop:
     def __init__(self, folder: Path, store: str, old_packages: str) -> None:
         self._folder = folder
         self._old_packages = old_packages
-        self._network = network.Network(random.Random(0))
-        store_host = self._network.add("store")
-        for name in HOSTS:
-            self._network.add(name)
-        direct_address = self._network.connect("store")
-        self._network.start()
-        (folder / "store").mkdir()
-        self._server = KINDS[store].make(store_host.within, store_host.address, direct_address, folder / "store")
-        self._server.start()
-        self._url = KINDS[store].url.format(f"{store_host.address}:{self._server.port}")
+        self._network, self._server, self._url = start_store_network(store, HOSTS, folder)
         subprocess.run([sys.executable, "-P", APP, "create"], cwd=folder, check=True)
         self._processes = {name: self._start(name) for name in HOSTS}
 

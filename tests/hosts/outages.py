@@ -25,6 +25,7 @@ from typing import NamedTuple
 
 from tests.hosts import network
 from tests.hosts.kinds import KINDS
+from tests.hosts.store_network import start_store_network
 from tests.support.interleaving import Entry, overlaps
 from tests.support.waiting import until
 
@@ -67,16 +68,7 @@ class Hosts:
         self._folder = folder
         self._plan = plan
         self._rng = rng
-        self._network = network.Network(random.Random(0))
-        store_host = self._network.add("store")
-        for name in HOSTS:
-            self._network.add(name)
-        direct_address = self._network.connect("store")
-        self._network.start()
-        (folder / "store").mkdir()
-        self._server = KINDS[store].make(store_host.within, store_host.address, direct_address, folder / "store")
-        self._server.start()
-        self._url = KINDS[store].url.format(f"{store_host.address}:{self._server.port}")
+        self._network, self._server, self._url = start_store_network(store, HOSTS, folder)
         self._processes = dict[str, subprocess.Popen[bytes]]()
         shutil.copy(Path(__file__).with_name("outage_app.py"), folder / "app.py")
         (folder / "ledger").touch()
