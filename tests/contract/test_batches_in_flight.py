@@ -402,11 +402,15 @@ def test_claim_is_withdrawn_if_its_loop_closes(link, new_loop, closes):
 
 
 @only("redis")
-def test_task_with_a_strict_timeout_waits_no_longer_than_a_thread_in_an_outage(link):
+@pytest.mark.parametrize("is_behind_a_release", [False, True])
+def test_task_with_a_strict_timeout_waits_no_longer_than_a_thread_in_an_outage(link, run, is_behind_a_release):
     link.free("order")
     combiner = _combiner_of(link.register)
 
     async def main():
+        if is_behind_a_release:  # the sender waits for the connection without a deadline
+            link.write("other")
+            until(lambda: combiner._queue.has_waiters)
         task = asyncio.create_task(use(link.lock("order", timeout=0, strict_timeout=True)))
         while not task.done():  # as if the requests ahead of it kept failing
             await asyncio.sleep(0.01)
@@ -418,7 +422,7 @@ def test_task_with_a_strict_timeout_waits_no_longer_than_a_thread_in_an_outage(l
         patch("election.request_queue.MIN_QUEUE_SECONDS", 2 * DEADLINE),
         pytest.raises(StoreUnavailable),
     ):
-        asyncio.run(asyncio.wait_for(main(), DEADLINE))
+        run(asyncio.wait_for(main(), DEADLINE))
 
 
 GREEN_CROWD = """
