@@ -15,8 +15,9 @@ from redis.exceptions import ResponseError
 
 from election import request_queue
 from election.stores.connections import idle_connection
-from election.stores.redis import register, server_state
-from election.stores.redis.register import PREFIX, VERSION_BYTES, RedisRegister
+from election.stores.redis import server_state
+from election.stores.redis.register import RedisRegister
+from election.stores.redis.server import PREFIX, VERSION_BYTES, MasterConnection
 from tests.simulation.breakages import Breakage
 from tests.simulation.store import TIMEOUT, TTL
 from tests.simulation.threads import Process, SimClock, Threading
@@ -228,7 +229,7 @@ def breakage(what: str, patched: tuple[Any, str, Any], kinds: tuple[str, ...]) -
 
 CAUGHT = (
     breakage("a master responds without a majority", (server_state, "required_acks", lambda _: 0), FAILOVER_FAULTS),
-    breakage("only swaps are confirmed", (register._Server, "pipeline", register._Server._send), FAILOVER_FAULTS),
+    breakage("only swaps are confirmed", (MasterConnection, "pipeline", MasterConnection._send), FAILOVER_FAULTS),
     breakage(
         "a replica attaches without starting a generation", (server_state, "sync_counters", lambda _: ()), MOVING_FAULTS
     ),
