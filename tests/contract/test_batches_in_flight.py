@@ -425,6 +425,28 @@ def test_task_with_a_strict_timeout_waits_no_longer_than_a_thread_in_an_outage(l
         run(asyncio.wait_for(main(), DEADLINE))
 
 
+@only("redis")
+def test_canceled_task_whose_claim_has_waited_out_an_outage_does_not_wait_again(link):
+    link.free("order")
+    queue = _combiner_of(link.register)._queue
+
+    async def main():
+        with patch("election.request_queue.MIN_QUEUE_SECONDS", 0):
+            task = asyncio.create_task(use(link.lock("order")))
+            await asyncio.sleep(0)
+        task.cancel()
+        with patch("election.request_queue.MIN_QUEUE_SECONDS", 2 * DEADLINE):
+            while not task.done():  # as if the requests ahead of it kept failing
+                await asyncio.sleep(0.01)
+                queue.outcomes.record_failure("timed out")
+        assert task.cancelled()
+
+    with queue.lock:
+        asyncio.run(asyncio.wait_for(main(), DEADLINE))
+    until(lambda: all(thread.name != "election-release-order" for thread in threading.enumerate()))
+    assert link.state("order") is State.OPEN
+
+
 GREEN_CROWD = """
 import sys
 url, library = sys.argv[1:]
