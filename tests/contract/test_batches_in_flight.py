@@ -401,17 +401,22 @@ def test_claim_is_withdrawn_if_its_loop_closes(link, new_loop, closes):
     assert not task.done()
 
 
+def wait_for_withdrawal(name):
+    """Wait for the thread that withdraws a failed claim. Once the server has stopped, it would retry for a `TTL`."""
+    until(lambda: all(thread.name != f"election-release-{name}" for thread in threading.enumerate()))
+
+
 @only("redis")
 @pytest.mark.parametrize("is_behind_a_release", [False, True])
 def test_task_with_a_strict_timeout_waits_no_longer_than_a_thread_in_an_outage(link, run, is_behind_a_release):
-    link.free("order")
+    link.free("refund")
     combiner = _combiner_of(link.register)
 
     async def main():
         if is_behind_a_release:  # the sender waits for the connection without a deadline
             link.write("other")
             until(lambda: combiner._queue.has_waiters)
-        task = asyncio.create_task(use(link.lock("order", timeout=0, strict_timeout=True)))
+        task = asyncio.create_task(use(link.lock("refund", timeout=0, strict_timeout=True)))
         while not task.done():  # as if the requests ahead of it kept failing
             await asyncio.sleep(0.01)
             combiner._queue.outcomes.record_failure("timed out")
@@ -423,16 +428,17 @@ def test_task_with_a_strict_timeout_waits_no_longer_than_a_thread_in_an_outage(l
         pytest.raises(StoreUnavailable),
     ):
         run(asyncio.wait_for(main(), DEADLINE))
+    wait_for_withdrawal("refund")
 
 
 @only("redis")
 def test_canceled_task_whose_claim_has_waited_out_an_outage_does_not_wait_again(link):
-    link.free("order")
+    link.free("invoice")
     queue = _combiner_of(link.register)._queue
 
     async def main():
         with patch("election.request_queue.MIN_QUEUE_SECONDS", 0):
-            task = asyncio.create_task(use(link.lock("order")))
+            task = asyncio.create_task(use(link.lock("invoice")))
             await asyncio.sleep(0)
         task.cancel()
         with patch("election.request_queue.MIN_QUEUE_SECONDS", 2 * DEADLINE):
@@ -443,8 +449,8 @@ def test_canceled_task_whose_claim_has_waited_out_an_outage_does_not_wait_again(
 
     with queue.lock:
         asyncio.run(asyncio.wait_for(main(), DEADLINE))
-    until(lambda: all(thread.name != "election-release-order" for thread in threading.enumerate()))
-    assert link.state("order") is State.OPEN
+    wait_for_withdrawal("invoice")
+    assert link.state("invoice") is State.OPEN
 
 
 GREEN_CROWD = """
