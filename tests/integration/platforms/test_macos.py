@@ -18,6 +18,7 @@ def on_a_mac(program: str, folder: Path) -> str:
     return run_elsewhere("darwin", program, folder).strip()
 
 
+@pytest.mark.timeout(600)  # it runs a whole file of tests, each with a timeout of its own
 def test_readme_examples_run_without_proc(tmp_path: Path) -> None:
     """The test helpers see the simulated platform too, because `make test` must pass there."""
     hide = ("unshare", "--map-root-user", "--mount", "sh", "-c", 'mount -t tmpfs none /proc && exec "$@"', "sh")
@@ -31,6 +32,7 @@ def test_readme_examples_run_without_proc(tmp_path: Path) -> None:
         "tests/integration/examples/test_readme.py",
         cwd=ROOT,
         env=env,
+        seconds=590,
     )
 
 

@@ -120,7 +120,12 @@ def redis():
 
 @pytest.fixture(autouse=True)
 def _poll_once(monkeypatch):
-    """Keep `status` from waiting for the stopped workers. How often it polls meanwhile would depend on the host."""
+    """Keep `status` from waiting for the stopped workers. How often it polls meanwhile would depend on the host.
+
+    `doctor` would also poll for announcements for as long as it runs, and read the leases of other tests' workers.
+    """
+    monkeypatch.setattr("politics.cli.doctor._discover_peers", lambda *_: contextlib.nullcontext(lambda: ([], "")))
+    monkeypatch.setattr("politics.cli.doctor._discover_services", lambda _: contextlib.nullcontext(lambda: ({}, False)))
     monkeypatch.setattr("politics.cli.status.discover_peers", lambda *_args, **_options: contextlib.nullcontext(list))
     monkeypatch.setattr("politics.cli.status.RECHECK_SECONDS", 0.0)
     monkeypatch.setattr("politics.cli.check.RECHECK_SECONDS", 0.0)

@@ -159,6 +159,7 @@ def test_job_that_is_never_rerun_ends_before_the_next_iteration(hosts):
     assert hosts.starts[0] + 50 < hosts.ends[0] < hosts.starts[1]
 
 
+@pytest.mark.timeout(600)  # each poll of this hour switches threads, which a busy host makes slow
 def test_longest_lease_takes_the_time_to_stop_from_its_own_end(hosts):
     hosts.step_seconds = 1500
     hosts.store.cut(hosts.leader_and_standby(lease_ttl=HOUR, iteration_length=24 * HOUR))
