@@ -24,6 +24,8 @@ from tests.support.servers.memcached import Memcached
 from tests.support.servers.redis import RedisServer
 from tests.support.waiting import DEADLINE, STEADY_TTL, until
 
+pytestmark = pytest.mark.timeout(10 * DEADLINE)  # on a busy host, MySQL alone can take 100 s to start
+
 MARK = "k7Qw2zXp9v"
 SQL = ("postgresql", "mysql")
 SERVERS = (*SQL, "redis", "memcached", "etcd", "zookeeper")
