@@ -309,7 +309,9 @@ def test_doctor_blames_a_provider_that_hangs(account: Account, opened: Opened, m
 @on("redis")
 def test_health_check_blames_a_provider_that_hangs(account: Account) -> None:
     url = account.url.replace(":password", ":hang")
-    command = [sys.executable, "-m", "politics", "status", "--check", "--store", url]
+    # On a busy host, importing the driver would itself use half of the check's time.
+    program = "import election.stores.redis.register, politics.__main__; politics.__main__.main()"
+    command = [sys.executable, "-c", program, "status", "--check", "--store", url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE, check=False)
     assert done.returncode == 2
     assert "credential_provider" in done.stdout
