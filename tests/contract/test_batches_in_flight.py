@@ -22,6 +22,7 @@ from election.record import MAX_CELL_BYTES, State
 from election.register import Swap
 from election.stores.connections.batches import BlockedCaller
 from election.stores.connections.combining_register import _combiner_of, submit
+from election.stores.memcached import name_index
 from tests.support.certificates import make_certificates
 from tests.support.forks import in_fork
 from tests.support.processes import free_port, python
@@ -156,6 +157,16 @@ def test_silence_fails_the_batches_although_more_keep_coming(link):
             first = hasty.write("a")
             until(lambda: first or hasty.write("b"))
         assert isinstance(first[0], BatchFailed)
+
+
+@only("memcached")
+def test_batches_in_flight_share_one_check_of_the_index(link):
+    with patch.object(name_index, "add", wraps=name_index.add) as add:
+        with link.proxy.holding(link.proxy.answers):
+            results = [link.post(name) for name in "abc"]
+        until(lambda: all(results))
+    assert add.call_count == 1
+    assert {"a", "b", "c"} <= set(link.direct.names())
 
 
 def assert_held_back(link, pool, name):
