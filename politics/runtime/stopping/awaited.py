@@ -11,6 +11,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from politics.runtime.run.stack import is_application_frame, package_of
+from politics.runtime.stopping.clauses import RollbackClause
 
 if TYPE_CHECKING:
     import asyncio
@@ -29,28 +30,34 @@ class AwaitedRollback(NamedTuple):
     loop: "asyncio.AbstractEventLoop"
     context: contextvars.Context
 
-    def can_run_in_place(self, frame: FrameType) -> bool:
+    def can_run_in_place(self, clause: RollbackClause, frame: FrameType) -> bool:
         """Return whether its loop can be stepped from this frame of a task."""
         import asyncio
 
-        nested = sum(
-            caller.f_code is AwaitedRollback.run_in_place.__code__ for caller, _ in traceback.walk_stack(frame)
-        )
-        return isinstance(self.loop, asyncio.BaseEventLoop) and nested < MAX_NESTED
+        # The tasks below us cannot resume until we return, so we must not wait for a lock or a connection of theirs.
+        below = sum(is_stepping(caller) for caller, _line in traceback.walk_stack(frame))
+        limit = MAX_NESTED if clause.awaits_only_rollback else 1
+        return isinstance(self.loop, asyncio.BaseEventLoop) and below < limit
 
     def run_in_place(self) -> None:
-        """Step its running loop until it is done. The other tasks continue, as they would during an `await`."""
+        """Step its running loop until it is done. As during an `await`, other tasks continue, and may cancel it."""
         import asyncio
 
         loop: Any = self.loop
         stopped: Any = asyncio.current_task()
         waiting = len(loop._ready)
+        cancellations = stopped.cancelling()
         asyncio._leave_task(loop, stopped)
         try:
-            rollback = loop.create_task(self.copy(), context=self.context)
+            rollback = asyncio.Task(self.copy(), loop=loop, context=self.context, eager_start=True)
             while not rollback.done():
                 loop._run_once()
+                while stopped.cancelling() > cancellations:
+                    stopped.uncancel()  # or it would hit the coroutine's `finally` too
+                    rollback.cancel()
             rollback.result()
+        except (SystemExit, KeyboardInterrupt) as interruption:  # it is meant for the loop's caller
+            loop.call_soon(_raise, interruption)
         finally:
             asyncio._enter_task(loop, stopped)
             for _ in range(waiting):  # the step that we have interrupted still expects this many callbacks
@@ -74,3 +81,12 @@ class AwaitedRollback(NamedTuple):
         import asyncio
 
         return any(is_application_frame(frame) for task in asyncio.all_tasks(self.loop) for frame in task.get_stack())
+
+
+def is_stepping(frame: FrameType) -> bool:
+    """Return whether a frame steps a loop, so that its callers belong to another task than the frames it has called."""
+    return frame.f_code is AwaitedRollback.run_in_place.__code__
+
+
+def _raise(error: BaseException) -> None:
+    raise error
