@@ -68,7 +68,7 @@ class Deployment:
         self.start(**behavior)
 
     def hang(self, _term):
-        self.clock.advance(3600)
+        self.clock.advance(120)  # longer than 30 times `grace`
 
 
 @pytest.fixture
