@@ -1,12 +1,14 @@
 """The consoles that every command prints through, and the wrapping of text and tables for them."""
 
+import functools
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from rich.cells import cell_len
 from rich.console import Console
+from rich.segment import Segments
 from rich.text import Text
 
 from politics.runtime.terminal_size import replace_zero_size
@@ -14,6 +16,8 @@ from politics.runtime.terminal_size import replace_zero_size
 
 def printable(text: str) -> str:
     """Return `text` as one line that is safe for a terminal. Control characters become �."""
+    if text.isprintable():
+        return text
     return "".join(char if char.isprintable() else _substitute_for(char) for char in text)
 
 
@@ -46,6 +50,10 @@ class _Console(Console):
     def is_live(self) -> bool:
         """Whether the screen can be redrawn in place."""
         return self.is_screen and not self.is_dumb_terminal
+
+    def print_lines(self, lines: Iterable[Text]) -> None:
+        """Print texts that need no wrapping, each on a line of its own. `print` would lay them out, which is slow."""
+        self.print(Segments(segment for line in lines for segment in line.render(self, end="\n")))
 
     def on_broken_pipe(self) -> None:
         """Exit if stdout is closed. A closed stderr is only silenced."""
@@ -129,7 +137,7 @@ def _continued(line: Text) -> Text:
 
 def column_widths(rows: Sequence[Sequence[str]]) -> list[int]:
     """Return each column's width in terminal cells, where a CJK character takes two."""
-    return [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
+    return [max(map(cell_len, set(column))) for column in zip(*rows, strict=True)]
 
 
 def fits(rows: Sequence[Sequence[str]]) -> bool:
@@ -146,9 +154,9 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
 
     On a terminal, a cell that does not fit moves to the next line. In piped output each row is one line.
     """
-    rows = [[printable(cell) for cell in row] for row in rows]
+    rows = [row if "".join(row).isprintable() else [*map(printable, row)] for row in rows]
     widths = column_widths(rows)
-    if not fits(rows):
+    if _table_width(widths) > out.width:
         widths = [min(MAX_PADDED_WIDTH, width) for width in widths]
         if out.is_screen:
             excess = _table_width(widths) - out.width
@@ -161,8 +169,12 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[Text]:
 
 
 def _pad_row(row: Sequence[str], widths: Sequence[int]) -> Text:
-    cells = [cell + " " * (width - cell_len(cell)) for cell, width in zip(row, widths, strict=True)]
-    return Text(_COLUMN_GAP.join(cells).rstrip())
+    return Text(_COLUMN_GAP.join(map(_pad_cell, row, widths, strict=True)).rstrip())
+
+
+@functools.lru_cache(maxsize=4096)  # a long table repeats its names, hosts and outcomes
+def _pad_cell(cell: str, width: int) -> str:
+    return cell + " " * (width - cell_len(cell))
 
 
 def _fold_row(row: Sequence[str], widths: Sequence[int]) -> Iterator[Text]:
