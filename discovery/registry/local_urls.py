@@ -78,15 +78,6 @@ def local_url(url: str) -> LocalURL | None:
     return None
 
 
-def with_written_host(url: str, host: str) -> str:
-    """Undo `LocalURL.at`, given the `host` that it replaced."""
-    authority = _AUTHORITY.match(url)
-    assert authority is not None
-    place = _PLACE.match(url, *authority.span("places"))
-    assert place is not None
-    return url[: place.start("host")] + host + url[place.end("host") :]
-
-
 def probe_scope(url: str, hosts: Sequence[str], known: Scope | None = None) -> Scope | None:
     """Return from where the server at one of this host's URLs can be reached, or None while that is unknown.
 

@@ -33,8 +33,6 @@ def test_other_hosts_get_the_providers_address(url, seen):
     properties = announced.properties(b"key", 0)
     assert announced.from_another_host(HOSTS).service.url == seen
     assert parse(announced.name, properties, b"key", 0) == announced
-    from_2_0_0 = properties | {"url": seen, "for": local_url(url).host}
-    assert parse(announced.name, from_2_0_0, b"", 0) == announced
 
 
 @pytest.mark.parametrize(
