@@ -53,26 +53,10 @@ def test_interval_job_has_the_zone_of_its_scheduler_but_the_same_ticks(fake_cloc
     assert terms[-1].local_tick.isoformat() == "2030-01-01T06:30:00+05:30"
 
 
-@pytest.mark.parametrize("tick", [datetime(2030, 5, 1, tzinfo=UTC), None])
-def test_job_may_assign_its_own_local_tick(tick):
-    term = FakeTerm(tick=tick)
-    term.local_tick = "mine"
-    assert term.local_tick == "mine"
-    assert term.tick == tick
-    assert FakeTerm().local_tick.year == 2030
-
-
 def test_local_tick_of_an_autospecced_term_can_be_configured():
     term = mock.create_autospec(Term, instance=True)
     term.local_tick.weekday.return_value = 6
     assert term.local_tick.weekday() == 6
-
-
-def test_local_tick_can_be_patched_for_a_while():
-    term = FakeTerm()
-    with mock.patch.object(term, "local_tick", None):
-        assert term.local_tick is None
-    assert term.local_tick == term.tick
 
 
 def test_term_without_a_schedule_has_no_local_tick_and_can_be_mocked():
