@@ -84,7 +84,6 @@ class NightlyReport(TokenWorker):
     group = "nightly-report"
     schedule = "0 2 * * *"
     timezone = "Europe/Berlin"
-    lease_ttl = 60  # outlasts a restart of the database
 
     def perform(self, term: Term) -> None:
         """Write the night's report, unless an earlier leader already has."""

@@ -21,7 +21,7 @@ import os
 
 from politics import Scheduler, Term
 
-jobs = Scheduler("shop", lease_ttl=60)  # outlasts a restart of the database
+jobs = Scheduler("shop")
 
 
 @jobs.cron("0 3 * * *", timezone="Europe/Berlin", deadline=6 * 3600)

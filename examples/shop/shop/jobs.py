@@ -3,7 +3,7 @@
 from politics import Lock, Retry, Scheduler, Term
 from shop import warehouse
 
-jobs = Scheduler("shop", lease_ttl=60)  # outlasts a restart of the database
+jobs = Scheduler("shop")
 
 
 @jobs.cron("0 3 * * *", timezone="Europe/Berlin")

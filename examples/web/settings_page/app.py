@@ -31,7 +31,7 @@ MIN_GAP_SECONDS = 60
 
 logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(process)d %(message)s")
 app = Flask(__name__)
-jobs = Scheduler("reports", finish_on_stop=True, grace=15, lease_ttl=60)  # outlasts a restart of the database
+jobs = Scheduler("reports", finish_on_stop=True, grace=15)
 monitor = Monitor(jobs)
 
 

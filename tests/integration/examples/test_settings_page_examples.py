@@ -118,8 +118,6 @@ def test_gunicorn_follows_an_edit_and_serves_the_page_during_an_outage(
     own_memcached: Memcached, port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(shutil.copytree(APP.parent, tmp_path / "app", ignore=shutil.ignore_patterns("*.db")))
-    app = Path("app.py")  # on a new memcached, the first election waits for a whole lease
-    app.write_text(app.read_text().replace("lease_ttl=60", "lease_ttl=10"))
     monkeypatch.setenv("POLITICS_STORE", own_memcached.url)
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     gunicorn = f"gunicorn app:app --workers 3 --threads 4 --bind 127.0.0.1:{port}"

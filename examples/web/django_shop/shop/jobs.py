@@ -7,7 +7,7 @@ from django.contrib.auth.models import User
 from politics import Retry, Scheduler, Term
 from politics.monitoring import Monitor
 
-jobs = Scheduler("shop", finish_on_stop=True, grace=15, lease_ttl=60)  # outlasts a restart of the database
+jobs = Scheduler("shop", finish_on_stop=True, grace=15)
 monitor = Monitor(jobs)
 
 
