@@ -5,14 +5,17 @@ import re
 import textwrap
 from collections.abc import Iterator
 from contextlib import closing
+from contextvars import Context
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import create_engine, event, text
 
 from politics import FenceGuard, StaleFence
-from politics.jobs import Jobs, JobWorker, NoResult, current_job
+from politics.jobs import Job, Jobs, JobWorker, NoResult, current_job
 from tests.support.documentation import blocks
 from tests.support.processes import ROOT
 from tests.support.waiting import DEADLINE
@@ -55,7 +58,7 @@ def test_embedded_worker_uses_the_engine_in_the_applications_loop(engine: Any, t
 
 
 def test_a_jobs_own_guard_rejects_only_an_earlier_attempt_of_that_job(engine: Any, tmp_path: Path) -> None:
-    page = (ROOT / "docs/jobs.md").read_text()
+    page = (ROOT / "docs/queue-reference.md").read_text()
     (snippet,) = re.findall(r"^    job = current_job\(\)\n(?:    .*\n)+", page, re.MULTILINE)
     code = textwrap.dedent(snippet).replace("(...)", '(text(f"UPDATE videos SET public = true WHERE id = {video}"))')
     jobs = Jobs(f"sqlite:///{tmp_path}/jobs.db")
@@ -77,3 +80,58 @@ def test_a_jobs_own_guard_rejects_only_an_earlier_attempt_of_that_job(engine: An
             with pytest.raises(NoResult, match=StaleFence.__name__):
                 overtaken.result(DEADLINE)
     assert public_videos(engine) == [8]
+
+
+def run_block(containing: str, tmp_path: Path) -> dict[str, Any]:
+    """Run a block of the guide with its SQLite files in `tmp_path`, and return its names. Its `print` is a mock."""
+    (code,) = [code for code in blocks(ROOT / "docs/jobs.md") if containing in code]
+    app: dict[str, Any] = {"__name__": "app", "print": Mock()}
+    exec(code.replace("sqlite:///", f"sqlite:///{tmp_path}/"), app)
+    return app
+
+
+@pytest.mark.parametrize("is_key_free", [False, True])
+def test_video_that_is_replaced_after_its_job_has_started_is_encoded(is_key_free: bool, tmp_path: Path) -> None:
+    app = run_block("def replace_video", tmp_path)
+    with app["engine"].begin() as connection:
+        connection.execute(text("CREATE TABLE videos AS SELECT 7 AS id, 'none' AS path"))
+    encoded: SimpleQueue[str] = SimpleQueue()
+    replacements = ["new.mov"]
+
+    def replace_once() -> None:
+        if replacements:
+            app["replace_video"](7, replacements.pop())
+
+    def replace_as_another_process() -> None:
+        Context().run(replace_once)  # outside the task, which may not enqueue under its own key
+
+    def current_job_after_a_change() -> Job:
+        replace_as_another_process()
+        return current_job()
+
+    def encode(line: str) -> None:
+        replace_as_another_process()
+        encoded.put(line)
+
+    app["print"] = encode
+    app["current_job"] = current_job if is_key_free else current_job_after_a_change
+    expected = ["encoding old.mov", "encoding new.mov"] if is_key_free else ["encoding new.mov"]
+    with closing(app["jobs"]):
+        app["replace_video"](7, "old.mov")
+        with JobWorker(app["jobs"], concurrency=1):
+            assert [encoded.get(timeout=DEADLINE) for _ in expected] == expected
+    app["engine"].dispose()
+
+
+def test_bad_address_is_reported_and_does_not_hold_up_the_next(tmp_path: Path) -> None:
+    app = run_block("on_dead=alert", tmp_path)
+    with closing(app["jobs"]):
+        bad = app["send_mail"].later("ann")
+        good = app["send_mail"].later("bob@example.com")
+        with JobWorker(app["jobs"], concurrency=1):
+            good.result(DEADLINE)
+        assert bad.status().state == "dead"
+    alert, mail = [call.args[0] for call in app["print"].call_args_list]
+    assert "ann" in alert
+    assert "not an address" in alert
+    assert mail == "mailing bob@example.com"
