@@ -17,7 +17,7 @@ jobs = Jobs(DATABASE)
 @jobs.task
 @dataclass
 class Video:
-    """The worker rebuilds the object from its serialized fields. For database models, see docs/jobs.md."""
+    """The worker rebuilds the object from its serialized fields. For database models, see `Jobs.task`."""
 
     name: str
 
