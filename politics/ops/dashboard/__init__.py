@@ -4,6 +4,6 @@ It reads the same data as `politics status`, so workers need no configuration fo
 hour and is lost on restart; use metrics for anything longer.
 
 Start reading at `sources`, which polls for data and publishes it to `parts`. `app` streams it to the browser.
-`timeline` and `activity` remember each group's leaders and runs from poll to poll, and `service_incidents` the
-services' health.
+`timeline` and `activity` remember each group's leaders and runs from poll to poll, `memory` what the store has lost of
+it, and `service_incidents` the services' health.
 """

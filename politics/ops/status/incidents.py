@@ -169,11 +169,16 @@ class IncidentLog:
         self._add_resolved(Incident(about, text, since, since, until, kind=kind))
 
     def add_unless_listed(self, about: str, kind: str, text: str, since: float, until: float) -> None:
-        """Like `add`, unless an incident of this kind has lasted until `since` or longer, and so has the same cause."""
+        """Like `add`, unless an incident of this kind has lasted until `since` or longer, and so has the same cause.
+
+        If that one has the same text too, it now lasts `until` then.
+        """
         is_open = kind in self.ongoing.get(about, {})
-        has_ended = any(_cause(item) == (about, kind) and (item.until or 0.0) >= since for item in self.past)
-        if not is_open and not has_ended:
+        ended = [item for item in self.past if _cause(item) == (about, kind) and (item.until or 0.0) >= since]
+        if not is_open and not ended:
             self.add(about, kind, text, since, until)
+        elif ended and ended[-1].text == text:
+            ended[-1].until = until
 
     def _add_resolved(self, incident: Incident) -> None:
         """Count a repeated incident instead of listing it again, so that one flaky job cannot push out the others."""

@@ -121,6 +121,11 @@ class AllGroups:
         self._remember(rows, snapshot.now)
         return sorted(rows, key=lambda row: row.group), excess
 
+    def forget(self, groups: Set[str]) -> None:
+        """Stop reading these groups, unless they are listed or discovered again."""
+        self._listing.discard(groups)
+        self._seen_at = {group: seen for group, seen in self._seen_at.items() if group not in groups}
+
     def _without_removed(self, rows: list[Row]) -> list[Row]:
         """Leave out what `politics forget` has removed or retired, and the leases that have turned out to be shards."""
         removed = {row.group for row in rows if row.is_unknown and not row.members} & self._unused

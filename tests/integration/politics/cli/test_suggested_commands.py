@@ -140,7 +140,7 @@ def test_command_for_a_queue_takes_its_password_from_the_variable():
     assert "Write the real password" in politics(*words, POLITICS_JOBS=f"{url}2").said
 
 
-def test_forget_says_how_to_clear_a_group_whose_record_is_lost(tmp_path):
+def test_forget_says_that_it_clears_a_group_whose_record_is_lost(tmp_path):
     store = f"sqlite:///{tmp_path}/leases.db"
     politics("lock", "stock", "--store", store, "--", "true")
-    assert "restart the dashboard" in politics("forget", "mailer", "--yes", "--store", store).said
+    assert "dashboard" in politics("forget", "mailer", "--yes", "--store", store).said

@@ -15,6 +15,7 @@ from discovery import Registry
 from politics.health.verdict import LATE_AFTER_SECONDS
 from politics.jobs import Queue
 from politics.ops.status.incidents import MIN_INCIDENT_SECONDS
+from tests.support.commands import politics
 from tests.support.dashboard import NO_DISCOVERY, dashboard, group_of
 from tests.support.processes import running
 from tests.support.waiting import DEADLINE
@@ -157,6 +158,8 @@ def test_stopped_scheduler_stays_an_incident_when_the_store_loses_its_records(ow
         expect(page.locator("#now")).to_contain_text("stopped")
         assert "stopped" not in page.inner_text("#past")
         assert page.inner_text("#headline") != ALL_CLEAR
+        politics("forget", "shop", "--store", store)
+        expect(page.locator("#headline")).to_have_text("No groups found.")
 
 
 @pytest.mark.timeout(240)

@@ -72,7 +72,7 @@ def test_service_that_has_only_just_stopped_is_missed() -> None:
     page = Page()
     assert page.watch(5, SERVICE)["wrong"] == []
     assert page.watch(1, LOST)["undecided"]
-    assert kinds(page.watch(30, LOST)["wrong"]) == ["newborn"]
+    assert kinds(page.watch(30, LOST)["wrong"]) == ["leaderless"]
 
 
 @pytest.mark.parametrize("note", [{}, {CONTINUOUS_KEY: True}], ids=["lock", "lead block"])
