@@ -13,7 +13,7 @@ from typing import Any
 
 import politics.peers.membership  # noqa: F401
 from election.clock import SystemClock
-from election.stores.memcached.register import connect  # noqa: F401
+from election.stores.memcached import connect  # noqa: F401
 from politics import TokenWorker
 
 
