@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from election import BadStoreURL, StoreUnavailable, open_register
-from election.register import Swap
+from election.record import MAX_CELL_BYTES
+from election.register import Cell, Swap
 from election.stores.memcached.access import ServerAccess
 from election.stores.memcached.register import MemcachedRegister
 from politics.ops.doctor import probe
@@ -350,6 +351,21 @@ def test_unix_socket_works_with_and_without_a_password(directory: Path, auth_opt
     with client(f"memcached://{directory}/gone.sock") as register, pytest.raises(StoreUnavailable) as caught:
         register.read("a")
     assert not caught.value.permanent
+
+
+@pytest.mark.parametrize(
+    ("sizes", "prefix"),
+    [([8000] * 48, ""), ([MAX_CELL_BYTES] * 20, ""), ([10, MAX_CELL_BYTES, 1000] * 30, ""), ([1] * 2000, "é" * 36)],
+    ids=["large", "largest", "mixed", "long names"],
+)
+def test_large_batch_is_written_through_a_unix_socket(directory: Path, sizes: list[int], prefix: str) -> None:
+    """Each response repeats its cell, and the server stops reading while we do not read its responses."""
+    swaps = [Swap(f"{prefix}{number}", bytes([number % 256]) * size, None) for number, size in enumerate(sizes)]
+    url = f"memcached://{directory}/m.sock?timeout=10"
+    with RestrictedMemcached(path=directory / "m.sock"), contextlib.closing(open_register(url)) as register:
+        versions = register.swap_many(swaps)
+        cells = register.read_many([swap.name for swap in swaps])
+    assert cells == [Cell(swap.data, version) for swap, version in zip(swaps, versions, strict=True)]
 
 
 def test_sharding_ignores_tls_and_passwords() -> None:
