@@ -82,6 +82,10 @@ class DriverConnection:
         is_open = is_in_transaction(self._native)
         return is_set_to_autocommit(self._native) if is_open is None else not is_open
 
+    def joins_on_mysql(self) -> bool:
+        """Return whether `transaction` would join one that the application has open on MySQL or MariaDB."""
+        return False
+
     @contextlib.contextmanager
     def transaction(self) -> Iterator[Self]:
         """Yield the connection for `prepare`. Commit at the end of the block, or roll back on an error."""
@@ -111,12 +115,17 @@ class _DjangoConnection(DriverConnection):
     def has_autocommitted(self) -> bool:
         return not self._has_open_transaction()
 
+    def _must_join(self) -> bool:
+        return self._driver.in_atomic_block or self._has_open_transaction()
+
+    def joins_on_mysql(self) -> bool:
+        return self.dialect == "mysql" and self._must_join()
+
     @contextlib.contextmanager
     def transaction(self) -> Iterator[Self]:
         """Like `SQLAlchemyConnection.transaction`."""
         django = self._driver
-        must_join = django.in_atomic_block or self._has_open_transaction()
-        if not must_join:
+        if not self._must_join():
             with super().transaction():
                 yield self
         elif django.vendor == "postgresql":
@@ -150,7 +159,8 @@ class SQLAlchemyConnection:
 
     @property
     def dialect(self) -> str:
-        name: str = self._connection().dialect.name
+        source = self._given.get_bind() if self._is_session else self._given
+        name: str = source.dialect.name
         return "mysql" if name == "mariadb" else name
 
     def execute(self, statement: str, *, fetch: bool = False, **values: Any) -> Any:
@@ -169,6 +179,13 @@ class SQLAlchemyConnection:
         except NotImplementedError:  # another package's dialect
             return is_set_to_autocommit(pooled.driver_connection)
 
+    def _is_bound_to_connection(self) -> bool:
+        return self._is_session and is_a(self._given.bind, _SQLALCHEMY_CONNECTION)
+
+    def joins_on_mysql(self) -> bool:
+        is_open = self._given.in_transaction() or (self._is_bound_to_connection() and self._given.bind.in_transaction())
+        return is_open and self.dialect == "mysql"
+
     @contextlib.contextmanager
     def transaction(self) -> Iterator["SQLAlchemyConnection"]:
         """Yield the connection for `prepare`. Join the open transaction, or else begin and commit one.
@@ -181,7 +198,7 @@ class SQLAlchemyConnection:
             needs_savepoint = connection.dialect.name == "postgresql" and not connection.connection.autocommit
             with connection.begin_nested() if needs_savepoint else contextlib.nullcontext():
                 yield self
-        elif self._is_session and is_a(self._given.bind, _SQLALCHEMY_CONNECTION):
+        elif self._is_bound_to_connection():
             # That connection may have a transaction open, which the session's rollback would end.
             with SQLAlchemyConnection(self._given.bind).transaction() as bound:
                 yield bound

@@ -45,11 +45,15 @@ _SELECT_UNLESS_SERIALIZABLE = _SELECT + " AND current_setting('transaction_isola
 """For `prepare` on PostgreSQL. After a serializable read, a duplicate key would fail the whole transaction."""
 _SELECT_STATE = "SELECT fence, admitted FROM {} WHERE name = [name]"
 _INSERT = "INSERT INTO {} (name, fence, admitted) VALUES ([name], 0, 0)"
+_INSERT_OR_LOCK = _INSERT + " ON DUPLICATE KEY UPDATE name = name"
+"""For `prepare` in the application's transaction on MySQL, which must not read first. A plain read would take the
+transaction's snapshot too early, and a locking read of a missing row locks its gap, so that two new guards deadlock."""
 # `admitted` makes every UPDATE change the row, because some drivers count changed rows instead of matched rows.
 _ADMIT = "UPDATE {} SET fence = [fence], admitted = admitted + 1 WHERE name = [name] AND fence <= [fence]"
 _RETURNING = " RETURNING fence"  # for the async drivers: psycopg has no row count in pipeline mode
 
-_UNIQUE_VIOLATION = "23505"
+_UNIQUE_VIOLATION = ("23505",)
+_NO_SUCH_TABLE_ON_MYSQL = (1146, "42S02")
 _FILE_TOKEN_WIDTH = 20
 
 
@@ -113,10 +117,11 @@ class FenceGuard:
         """Create the table and this guard's row if they are missing, and commit. This is idempotent.
 
         If a connection or session of SQLAlchemy or Django has a transaction open, this joins it instead, and the caller
-        commits. But on MySQL and MariaDB, `CREATE TABLE` commits the caller's earlier statements.
+        commits. On MySQL and MariaDB, the one call that creates the table commits the caller's earlier statements.
 
         Another process may be creating the same table, so failures are rolled back and retried, for up to four
-        attempts within half a second.
+        attempts within half a second. A failure in the caller's transaction on MySQL or MariaDB is raised at once,
+        because the server may have rolled back all of it.
 
         Args:
             connection: as for `check`.
@@ -127,16 +132,22 @@ class FenceGuard:
             Exception: the driver's or library's error from the last attempt.
         """
         database = blocking_connection(connection, self.paramstyle)
-        _prepare_attempts(self.name, clock or SystemClock())(self._create_row, database)
+        if database.joins_on_mysql():
+            self._create_row_without_commit(database)
+        else:
+            _prepare_attempts(self.name, clock or SystemClock())(self._create_row, database)
 
     async def aprepare(self, connection: Any) -> None:
         """Like `prepare`, for a connection that `acheck` takes. If a transaction is open, this joins it."""
         attempts = as_async(_prepare_attempts(self.name, SystemClock()))
-        if is_async_sqlalchemy(connection):
-            database = await connection.run_sync(blocking_connection, self.paramstyle)
-            await attempts(connection.run_sync, lambda _: self._create_row(database))
-        else:
+        if not is_async_sqlalchemy(connection):
             await attempts(self._acreate_row, async_driver_connection(connection))
+            return
+        database = await connection.run_sync(blocking_connection, self.paramstyle)
+        if database.joins_on_mysql():
+            await connection.run_sync(lambda _: self._create_row_without_commit(database))
+        else:
+            await attempts(connection.run_sync, lambda _: self._create_row(database))
 
     def _create_row(self, database: BlockingConnection) -> None:
         with database.transaction() as transaction:
@@ -145,15 +156,26 @@ class FenceGuard:
             select = _SELECT_UNLESS_SERIALIZABLE if transaction.dialect == "postgresql" else _SELECT
             if transaction.execute(select.format(self.table), fetch=True, name=self.name):
                 return
-        with _ignoring_duplicate_key(), database.transaction() as transaction:
+        # Another process may insert the row first. At REPEATABLE READ, a retry would still not see it.
+        with _ignoring(_UNIQUE_VIOLATION), database.transaction() as transaction:
             transaction.execute(_INSERT.format(self.table), name=self.name)
+
+    def _create_row_without_commit(self, database: BlockingConnection) -> None:
+        """On MySQL, `CREATE TABLE IF NOT EXISTS` commits even if the table exists, so it is the last resort."""
+        insert = _INSERT_OR_LOCK.format(self.table)
+        with database.transaction() as transaction:
+            with _ignoring(_NO_SUCH_TABLE_ON_MYSQL):  # this error does not end the transaction
+                transaction.execute(insert, name=self.name)
+                return
+            transaction.execute(_CREATE.format(self.table))
+            transaction.execute(insert, name=self.name)
 
     async def _acreate_row(self, database: AsyncDriverConnection) -> None:
         async with database.transaction():
             await database.execute(_CREATE.format(self.table))
             if await database.first_row(_SELECT_UNLESS_SERIALIZABLE.format(self.table), name=self.name):
                 return
-        with _ignoring_duplicate_key():
+        with _ignoring(_UNIQUE_VIOLATION):
             async with database.transaction():
                 await database.first_row(_INSERT.format(self.table) + _RETURNING, name=self.name)
 
@@ -282,15 +304,16 @@ def _checked_fence(fence: int) -> int:
 
 
 @contextlib.contextmanager
-def _ignoring_duplicate_key() -> Iterator[None]:
-    """Accept that another process has inserted the row. At REPEATABLE READ, a retry would still not see it."""
+def _ignoring(codes: tuple[int | str, ...]) -> Iterator[None]:
+    """Suppress a database error that has one of these SQLSTATEs or MySQL error numbers."""
     try:
         yield
     except Exception as error:
         # SQLAlchemy and Django wrap the driver's error.
         errors = (error, getattr(error, "orig", None), error.__cause__)
-        codes = [getattr(each, name, None) for each in errors for name in ("sqlstate", "pgcode")]
-        if _UNIQUE_VIOLATION not in codes:
+        found = [getattr(each, name, None) for each in errors for name in ("sqlstate", "pgcode")]
+        found += [each.args[0] for each in errors if isinstance(each, Exception) and each.args]
+        if not any(code in found for code in codes):
             raise
 
 
