@@ -16,6 +16,7 @@ from tests.support.waiting import DEADLINE
 pytestmark = pytest.mark.slow
 
 MODULES = {
+    "lazy_plans": "import enum\nclass Plan(enum.StrEnum):\n    FREE = 'free'",
     "lazy_orders": "import dataclasses\n@dataclasses.dataclass\nclass Order:\n    number: int",
     "lazy_exports": "from politics import Term\nlazy from lazy_orders import Order\ntype MaybeTerm = Term | None",
 }
@@ -79,7 +80,7 @@ def test_job_keeps_a_frozendict_default(load):
 
 
 @pytest.mark.parametrize("annotation", ["Order", "Maybe", "lazy_exports.Order", 'Annotated[Order, f"{LIMIT}"]'])
-def test_only_a_dataclass_argument_resolves_a_lazy_import(load, tmp_path, annotation):
+def test_only_an_argument_resolves_the_lazy_import_of_its_parameter(load, tmp_path, annotation):
     app = load(f"""
 from typing import Annotated
 import lazy_exports
@@ -88,8 +89,8 @@ lazy from lazy_orders import Order
 LIMIT = 3
 type Maybe = Order | None
 
-def bill(order: {annotation} = 0):
-    return repr(order)
+def bill(order: {annotation} = 0, number: int = 0):
+    return repr(order or number)
 
 class Billing:
     def __call__(self, order: {annotation} = 0): ...
@@ -100,7 +101,15 @@ class Billing:
     with contextlib.closing(Jobs(f"sqlite:///{tmp_path}/jobs.db")) as jobs:
         bill = jobs.task(app.bill)
         with JobWorker(jobs):
-            assert bill.later(7).result(DEADLINE) == "7"
+            assert bill.later(None, 7).result(DEADLINE) == "7"
             assert "lazy_orders" not in sys.modules
             order = importlib.import_module("lazy_orders").Order(7)
             assert bill.later(order).result(DEADLINE) == "Order(number=7)"
+
+
+def test_task_gets_a_member_of_a_lazily_imported_enum(load, tmp_path):
+    app = load("lazy from lazy_plans import Plan\ndef price(plan: Plan): return repr(plan)")
+    with contextlib.closing(Jobs(f"sqlite:///{tmp_path}/jobs.db")) as jobs:
+        price = jobs.task(app.price)
+        with JobWorker(jobs):
+            assert price.later("free").result(DEADLINE) == "<Plan.FREE: 'free'>"
