@@ -87,9 +87,8 @@ def _succeeded_since(status: LeaseStatus, earliest: float) -> Recency:
         level = Severity.CRITICAL if status.succeeded < earliest else Severity.OK
         return Recency(level, f"The last successful run started at {format_time(status.succeeded)}.")
     if status.work in (ticks.NONE, ticks.RUNNING) and not status.failures.count:
-        elected = status.fence / 1000  # a fencing token approximates the election time
         # A renewal counts as activity only during a run. A leader that renews but never starts one must not pass.
-        last_active = status.written if status.unfinished else elected
+        last_active = status.written if status.unfinished else status.elected
         if last_active >= earliest:
             return Recency(None, "No finished run is recorded yet.")
     return Recency(Severity.CRITICAL, "No run has succeeded.")
