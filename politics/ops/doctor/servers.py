@@ -44,6 +44,7 @@ class StoreServer:
         leases: The number of stored leases; None if the store cannot list them.
         hints: Whether change notifications work; None if the store does not support them.
         has_slow_lookup: Whether the notifications' connection may only have been waiting for a name lookup.
+        listing_error: Why the store, which can be read, has not listed its leases; empty if it has.
     """
 
     kind: str
@@ -55,6 +56,7 @@ class StoreServer:
     leases: int | None = None
     hints: bool | None = None
     has_slow_lookup: bool = False
+    listing_error: str = ""
 
 
 def check_store_hosts(hosts: Sequence[StoreHost]) -> Iterator[Finding]:
@@ -100,6 +102,9 @@ def check_generic_store(server: StoreServer, ttl: float) -> Iterator[Finding]:
     yield fine(server.kind, f"is the store {server.identity}{generation}")
     if server.hints is not None:
         yield _check_notifications(server)
+    if server.listing_error:
+        text = f"does not list its leases, so no write was tested: {server.listing_error}"
+        yield advice(server.kind, text, "allow listing, or give each command a group's name. Elections do not need it")
     if server.leases is not None:
         leases = "1 lease" if server.leases == 1 else f"{server.leases} leases"
         yield fine(server.kind, f"stores {leases}")
