@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 
 from discovery.loggers import guarded_logger
 from election.retries import LogThrottle
+from election.runtime.host_names import check_host_name
 
 __all__ = ["Listener", "own_side"]
 
@@ -52,6 +53,7 @@ class Listener:
         tick: Callable[[], object],
         every: float,
     ) -> None:
+        check_host_name(host)
         dual_stack = not host and socket.has_dualstack_ipv6()
         family = socket.AF_INET6 if dual_stack or ":" in host else socket.AF_INET
         self._listener = socket.create_server((host, port), family=family, backlog=512, dualstack_ipv6=dual_stack)

@@ -36,6 +36,7 @@ from discovery.remote.serving.running_calls import RunningCalls
 from election.clock import uptime
 from election.retries import LogThrottle
 from election.runtime.forks import call_after_fork
+from election.runtime.host_names import INVALID_HOST_NAME, is_host_name
 from election.values.durations import Duration, total_seconds
 from election.values.environment import read_variable
 
@@ -112,6 +113,8 @@ class Server:
             setting = read_variable("POLITICS_ADVERTISE")
             if setting:
                 advertise, self._ports = parse_advertise(setting)
+        if advertise and not is_host_name(advertise):
+            raise BadAddress(f"Cannot advertise {advertise!r}: {INVALID_HOST_NAME}")
         self._interfaces = None if host else configured_interfaces(interfaces)
         if self._interfaces and len(self._interfaces) == 1 and is_ip_address(self._interfaces[0]):
             host = self._interfaces[0]

@@ -16,6 +16,7 @@ from psycopg import generators, pq
 from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from election.errors import StoreUnavailable
+from election.runtime.host_names import check_host_name
 from election.stores.connections.credentials import RDS_PROXY_THROTTLED, TOO_MANY_CLIENTS
 from election.stores.connections.failed_logins import RDS_PROXY_WRONG_PASSWORD
 from election.stores.connections.idle_connection import new_selector
@@ -97,9 +98,18 @@ def attempts(settings: Settings) -> list[Settings]:
         StoreUnavailable: No host name resolves.
     """
     try:
+        check_host_names(settings)
         return conninfo_attempts(settings)
     except (psycopg.Error, OSError) as exc:
         raise _unavailable(exc, settings) from exc
+
+
+def check_host_names(settings: Settings) -> None:
+    """Raise `OSError` if psycopg could not look up one of the hosts, which may also come from `$PGHOST`."""
+    for host in hosts_in(settings):
+        is_socket = host.startswith(("/", "@"))
+        if not is_socket:
+            check_host_name(host)
 
 
 class PostgreSQLSession:

@@ -17,7 +17,7 @@ from election.errors import StoreUnavailable
 from election.stores.connections.idle_connection import IDLE_TRANSACTION_SECONDS, is_readable
 from election.stores.postgresql.connection_errors import advice_on_settings, describe_endpoint, describe_user
 from election.stores.postgresql.search_path import SearchPath
-from election.stores.postgresql.session import TimeoutConnection, parse, skip_standbys
+from election.stores.postgresql.session import TimeoutConnection, check_host_names, parse, skip_standbys
 from election.values.durations import parse_duration
 from politics.jobs.databases.server_pool import LOCK_TIMEOUT_SECONDS, TRANSACTION_TIMEOUT_SECONDS, DatabaseServer
 from politics.jobs.tables import jobs, metadata
@@ -77,6 +77,7 @@ class PostgreSQLServer(DatabaseServer):
         return self._log_in(seconds, {})
 
     def _log_in(self, seconds: float, login: dict[str, str]) -> TimeoutConnection:
+        check_host_names(self._settings)
         try:
             return self._search_path.connect(lambda overrides: self._open(seconds, login | overrides))
         except self.errors as error:

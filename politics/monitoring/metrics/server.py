@@ -18,6 +18,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from election import Register
 from election.retries import LogThrottle
+from election.runtime.host_names import check_host_name
 from politics.health.readiness import why_not_ready
 from politics.monitoring.metrics.groups import Metrics
 from politics.monitoring.metrics.jobs import JobMetrics
@@ -40,6 +41,7 @@ class MetricsServer(socketserver.ThreadingMixIn, HTTPServer):
     request_queue_size = 128
 
     def __init__(self, host: str, port: int, handler: type[BaseHTTPRequestHandler]) -> None:
+        check_host_name(host)
         self._dual_stack = host == "::" and socket.has_dualstack_ipv6()
         if host == "::" and not self._dual_stack:  # the kernel has no IPv6
             host = "0.0.0.0"

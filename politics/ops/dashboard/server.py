@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from election.runtime.host_names import check_host_name
 from politics.ops.dashboard.app import Dashboard
 
 MAX_CONNECTIONS = 64
@@ -59,6 +60,7 @@ def serving(dashboard: Dashboard, host: str, port: int) -> Iterator[int]:
     Raises:
         OSError: The address cannot be bound.
     """
+    check_host_name(host)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.create_server((host, port), family=family)
     config = uvicorn.Config(
