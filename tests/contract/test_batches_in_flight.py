@@ -15,7 +15,7 @@ import uvloop
 
 from election import Lock, NotElected, Register, Semaphore, StoreUnavailable, look
 from election.batching import BatchFailed, swap_in_batch
-from election.clock import SystemClock
+from election.clock import SystemClock, wall_ms
 from election.lease import LeasePolicy
 from election.locks.claims import new_claim
 from election.record import MAX_CELL_BYTES, State
@@ -319,6 +319,48 @@ def test_lease_of_a_task_counts_from_before_its_claim(link):
         assert await task < landed_by
 
     asyncio.run(main())
+
+
+@only(*PLAIN)
+def test_lease_of_a_queued_claim_counts_from_when_it_leaves_the_queue(link):
+    link.free("order")
+    combiner = _combiner_of(link.register)
+    until(lambda: not combiner._sender_lock.locked())
+
+    async def hold():
+        async with link.lock("order") as term:
+            return term.written_at, term.fence
+
+    async def main():
+        with combiner._sender_lock:
+            task = asyncio.create_task(hold())
+            await asyncio.sleep(0.01)
+            queued_until = SystemClock().now()
+            wall = wall_ms()
+        combiner._start_sender()
+        written_at, fence = await task
+        assert written_at >= queued_until
+        assert fence >= wall
+
+    with patch("election.locks.claims.MAX_QUEUED_SHARE", 0), lock_threads() as started:
+        asyncio.run(main())
+    assert not started
+
+
+@only("redis")
+def test_canceled_task_takes_its_queued_claim_back(link, run):
+    link.free("order")
+    combiner = _combiner_of(link.register)
+    until(lambda: not combiner._sender_lock.locked())
+    before = link.direct.version("order")
+
+    async def main():
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(use(link.lock("order")), 0.01)
+
+    with combiner._sender_lock, lock_threads() as started:
+        run(main())
+    assert (len(combiner._waiting), started, link.direct.version("order")) == (0, [], before)
 
 
 @only(*PLAIN)

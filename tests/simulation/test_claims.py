@@ -6,9 +6,7 @@ from tests.simulation import claims, memcached_claims, token_pace
 from tests.simulation.runner import worlds
 
 
-@pytest.mark.parametrize(
-    "simulation", [claims.SIMULATIONS[0], memcached_claims.SIMULATIONS[1]], ids=lambda item: item[0]
-)
+@pytest.mark.parametrize("simulation", [*claims.SIMULATIONS, memcached_claims.SIMULATIONS[1]], ids=lambda item: item[0])
 def test_at_most_one_holder_when_locks_claim(simulation):
     _name, kinds, make = simulation
     search = worlds(10_000, kinds=kinds, make=make, seconds=30.0)
