@@ -6,6 +6,7 @@ import logging
 from collections.abc import Collection, Hashable
 
 from election.runtime.django_pool import returning_pooled_connections
+from election.runtime.signals import is_from_signal_handler
 
 LOGGER_PREFIXES = {"politics", "election", "discovery"}
 """The top-level names of this library's loggers."""
@@ -31,7 +32,9 @@ def _handle_or_report(logger: logging.Logger, record: logging.LogRecord) -> None
     with returning_pooled_connections():  # a handler may write to Django's database, on a thread that ends soon
         try:
             type(logger).handle(logger, record)
-        except Exception:  # noqa: BLE001 - a handler that calls `sys.exit` means it
+        except Exception as exc:  # a handler that calls `sys.exit` means it
+            if is_from_signal_handler(exc):
+                raise
             _report_handler_error(record)
 
 

@@ -4,12 +4,12 @@ A host name and a PID are not enough: containers share names, have their own PID
 the kernel's boot and the PID namespace, followed by a digest of the process's start time. Outside Linux it is random.
 """
 
-import contextlib
 import hashlib
 import os
 import socket
 
 from election.runtime.forks import ProcessLocal
+from election.runtime.signals import is_from_signal_handler, suppress_failure
 
 NAMESPACE_LENGTH = 8
 START_LENGTH = 4
@@ -40,7 +40,9 @@ def is_alive(pid: int, tag: str) -> bool | None:
         return tag == own_tag()
     try:
         return _read_start(pid) == tag[NAMESPACE_LENGTH:]
-    except OSError:
+    except OSError as exc:
+        if is_from_signal_handler(exc):
+            raise
         if _is_unused(pid):
             return False
         return None
@@ -51,12 +53,14 @@ def _is_unused(pid: int) -> bool:
     try:
         os.getpgid(pid)
     except OSError as error:
+        if is_from_signal_handler(error):
+            raise
         return isinstance(error, ProcessLookupError)
     return False
 
 
 def _read_own_tag() -> str:
-    with contextlib.suppress(OSError):
+    with suppress_failure(OSError):
         if os.readlink("/proc/self") == str(os.getpid()):  # otherwise /proc shows another PID namespace
             with open("/proc/sys/kernel/random/boot_id") as file:
                 boot = file.read()

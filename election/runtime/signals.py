@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 
 from election.runtime.callables import is_raised_in
-from election.runtime.forks import call_after_fork
 
 DUPLICATE_SIGNAL_SECONDS = 1.0
 """The same signal within this time counts once, because a service manager and `uv run` may both send it."""
@@ -52,6 +51,8 @@ def restore_in_children(handled: Callable[[], set[int]], restore: Callable[[], o
 
     Otherwise a child would miss a signal that arrives first, and a pool may terminate its child immediately.
     """
+    from election.runtime.forks import call_after_fork  # deferred, because its logger imports this module
+
     forking = threading.local()
 
     def block() -> None:

@@ -13,6 +13,7 @@ from election.retries import backoff
 from election.runtime.forks import ProcessLocal, fork_detector
 from election.runtime.loggers import guarded_logger
 from election.runtime.randomness import own_random
+from election.runtime.signals import suppress_failure
 
 FIRST_RETRY_SECONDS = 0.1
 """The longest reconnect delay after the first failure."""
@@ -49,7 +50,7 @@ class HintStream(Protocol):
 
 def shut_down(sock: socket.socket, how: int) -> None:
     """Shut down a stream's socket, to wake the thread that reads it. The socket may have been closed already."""
-    with contextlib.suppress(OSError):
+    with suppress_failure(OSError):
         if isinstance(sock, _socket.socket):  # unlike `socket.socket`, this class is never monkey-patched
             _socket.socket.shutdown(sock, how)  # bypasses TLS, which the reading thread is using
         else:  # a green socket, which wraps the real one

@@ -15,6 +15,7 @@ from urllib.parse import quote
 from election.clock import uptime
 from election.errors import StoreUnavailable
 from election.runtime.forks import ProcessLocal, no_fork
+from election.runtime.signals import is_from_signal_handler
 from election.stores.kubernetes import connection
 from election.stores.kubernetes.connection import ClusterAccess, ClusterSettings, auth_provider_token
 from election.stores.kubernetes.kubeconfig import (
@@ -243,7 +244,9 @@ def _credential(context: Context, ca: bytes, last_token: str) -> Credential:
     if "auth-provider" in user and "token" not in user:
         try:
             return Credential(auth_provider_token(user["auth-provider"]), certificate, key)
-        except Exception as exc:  # noqa: BLE001 - the client and its OAuth libraries raise many classes
+        except Exception as exc:  # the client and its OAuth libraries raise many classes
+            if is_from_signal_handler(exc):
+                raise
             reason = without_secrets(str(exc), [last_token])
             raise StoreUnavailable(f"The kubeconfig's auth-provider failed: {reason}") from None
     has_own_credential = bool(certificate) or "token" in user or "username" in user
@@ -258,7 +261,9 @@ def _token_from_file(user: Json) -> str:
         token = Path(user["tokenFile"]).read_text().strip()
         if not token:
             raise BadKubeconfig(f"{user['tokenFile']} is empty")
-    except OSError, BadKubeconfig:
+    except (OSError, BadKubeconfig) as exc:
+        if is_from_signal_handler(exc):
+            raise
         if "token" not in user:
             raise
         token = user["token"]

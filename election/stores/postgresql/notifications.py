@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from selectors import EVENT_READ
 
 from election.errors import StoreUnavailable
+from election.runtime.signals import suppress_failure
 from election.stores.connections.idle_connection import new_selector
 from election.stores.postgresql.session import PostgreSQLSession
 
@@ -81,7 +82,7 @@ class Notifications:
 
     def _wake(self) -> None:
         if self._waker:
-            with contextlib.suppress(OSError):  # a wake-up is already pending, or the stream has ended
+            with suppress_failure(OSError):  # a wake-up is already pending, or the stream has ended
                 self._waker.send(b"!")
 
 

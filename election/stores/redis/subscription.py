@@ -7,7 +7,6 @@ The listener thread spends its time waiting for the socket, and waking it would 
 store. So while it waits, the thread that adds a watch sends the command itself.
 """
 
-import contextlib
 import functools
 import socket
 import ssl
@@ -21,6 +20,7 @@ from redis.exceptions import ResponseError
 
 from election.errors import StoreUnavailable
 from election.runtime.greenlets import real_threads
+from election.runtime.signals import suppress_failure
 from election.stores.connections.idle_connection import new_selector
 from election.stores.connections.notifications import HintStream, shut_down
 from election.stores.redis.connection import ERRORS
@@ -156,7 +156,7 @@ class Subscription(HintStream):
         with self._lock:
             # While a command is unconfirmed, its response will wake the listener, which then sends the others.
             if self._send_while_waiting and not self._unconfirmed:
-                with contextlib.suppress(OSError):  # the listener finds the connection broken, and replaces it
+                with suppress_failure(OSError):  # the listener finds the connection broken, and replaces it
                     self._send_while_waiting()
 
     def _send_changes(self, connection: Connection, sock: socket.socket) -> None:

@@ -5,6 +5,8 @@ import sqlite3
 import struct
 from pathlib import Path
 
+from election.runtime.signals import is_from_signal_handler
+
 _AT_FDCWD = -100
 _STATX_BTIME = 0x800
 _STATX_BYTES = 256
@@ -32,7 +34,9 @@ def birth_time(path: Path) -> str:
 
         found = ctypes.create_string_buffer(_STATX_BYTES)
         failed = ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, found)
-    except ImportError, AttributeError, OSError, TypeError:
+    except (ImportError, AttributeError, OSError, TypeError) as exc:
+        if is_from_signal_handler(exc):
+            raise
         return ""
     (mask,) = struct.unpack_from("=I", found)
     if failed or not mask & _STATX_BTIME:

@@ -21,6 +21,8 @@ import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
+from election.runtime.signals import suppress_failure
+
 _FLOCK = struct.Struct("hhqqi4x")
 """`struct flock`: type, whence, start, length and PID."""
 
@@ -48,7 +50,7 @@ class WriterPresence:
                 if location:
                     starts.append(_offset(location))
                 for start in starts:
-                    with contextlib.suppress(OSError):  # this file system cannot answer `may_have_writers` either
+                    with suppress_failure(OSError):  # this file system cannot answer `may_have_writers` either
                         fcntl.fcntl(directory, _F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK, os.SEEK_SET, start, 1, 0))
         self.is_marked = True
 
@@ -59,7 +61,7 @@ class WriterPresence:
             import fcntl
 
             for directory, offset in _open_ancestors(self._path):
-                with contextlib.suppress(OSError):
+                with suppress_failure(OSError):
                     probe = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0)
                     lock_type, *_ = _FLOCK.unpack(fcntl.fcntl(directory, _F_OFD_GETLK, probe))
                     locked.append(lock_type != fcntl.F_UNLCK)
@@ -89,7 +91,7 @@ def _open_ancestors(path: Path) -> Iterator[tuple[int, int]]:
 
 def _is_locked_anywhere(location: str) -> bool:
     """Return whether a writer has marked `location`. /proc/locks lists these locks for all users and containers."""
-    with contextlib.suppress(OSError):
+    with suppress_failure(OSError):
         return bool(location) and f" {_offset(location)} " in Path("/proc/locks").read_text()
     return False
 
@@ -97,7 +99,7 @@ def _is_locked_anywhere(location: str) -> bool:
 def _is_open_but_deleted(path: Path, location: str) -> bool:
     """Return whether a process has a deleted file open here. A read of /proc/locks is not atomic, and can miss it."""
     for descriptor in glob.iglob("/proc/[0-9]*/fd/*"):
-        with contextlib.suppress(OSError):
+        with suppress_failure(OSError):
             target = os.readlink(descriptor)
             if target == f"{path} (deleted)":
                 return True
@@ -108,7 +110,7 @@ def _is_open_but_deleted(path: Path, location: str) -> bool:
 
 def _locate(path: Path) -> str:
     """Return the location of `path` (see `_locate_open`), or "" if /proc does not tell."""
-    with contextlib.suppress(OSError):
+    with suppress_failure(OSError):
         path = path.resolve()
         directory = os.open(path.parent, os.O_RDONLY)  # closing the file itself would release SQLite's locks
         try:

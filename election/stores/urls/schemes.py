@@ -4,6 +4,7 @@ import os
 import re
 from urllib.parse import SplitResult, urlsplit
 
+from election.runtime.signals import is_from_signal_handler
 from election.stores.adapters import ADAPTERS
 from election.stores.urls.application_urls import own_scheme, split_server_url, with_own_options
 
@@ -25,7 +26,9 @@ def with_absolute_path(url: str) -> str:
         return url
     try:
         return f"sqlite:///{os.path.join(os.getcwd(), path)}"
-    except OSError:  # the directory was deleted, which opening the store reports
+    except OSError as exc:  # the directory was deleted, which opening the store reports
+        if is_from_signal_handler(exc):
+            raise
         return url
 
 
