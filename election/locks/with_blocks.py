@@ -2,6 +2,8 @@
 
 This serves two purposes. A block may exit in a different thread than it was entered in, and must still find its own
 term. And a thread that requests a lock it already holds must get an error instead of deadlocking.
+
+Entering and leaving a block look only at the blocks of the same lock, however many others are open.
 """
 
 import atexit
@@ -11,19 +13,26 @@ import inspect
 import sys
 import threading
 from types import CodeType, FrameType, GeneratorType
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from election.register import Register
+from election.runtime.forks import ProcessLocal
 from election.runtime.greenlets import in_event_loop
 from election.term import LeaseTerm
 
 _SUSPENDABLE_FLAGS = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
+class NamedLock(Protocol):
+    """A `Lock`."""
+
+    name: str
+
+
 class Block(NamedTuple):
     """A `with` block that holds a lock."""
 
-    lock: object
+    lock: NamedLock
     term: LeaseTerm
     thread: int
     generator: tuple[int, CodeType] | None
@@ -33,38 +42,86 @@ class Block(NamedTuple):
 
     def encloses_caller(self) -> bool:
         """Return whether the running code is inside this block, as opposed to having suspended it."""
-        return self.thread == threading.get_ident() and self.term in _enclosing_terms.get()
+        return self.thread == threading.get_ident() and self.term in _enclosing_terms()
 
 
 _open_blocks: dict[LeaseTerm, Block] = {}
 """The open blocks of all threads."""
 
-_enclosing_terms: contextvars.ContextVar[tuple[LeaseTerm, ...]] = contextvars.ContextVar(
-    "election.locks.with_blocks", default=()
-)
-"""The terms of the blocks that enclose the running code. A context variable, because web frameworks run many requests
-in one thread."""
+_by_name: dict[str, dict[LeaseTerm, Block]] = {}
+"""The same blocks, by the name of their lock and of their lease. The two differ for a semaphore."""
+_mutex = ProcessLocal(threading.RLock)  # reentrant, because a signal handler or a finalizer may use a lock too
 
 
-def begin(lock: object, term: LeaseTerm, caller: FrameType) -> None:
+class _Nesting(NamedTuple):
+    """A linked list of terms, innermost first. Their blocks may have ended, possibly in another context."""
+
+    term: LeaseTerm
+    outer: _Nesting | None
+    depth: int
+
+
+_innermost = contextvars.ContextVar[_Nesting | None]("election.locks.with_blocks", default=None)
+"""The blocks that enclose the running code. A context variable, because web frameworks run many requests in one
+thread."""
+
+
+def begin(lock: NamedLock, term: LeaseTerm, caller: FrameType) -> None:
     """Register a block that `caller` has entered."""
-    _open_blocks[term] = Block(lock, term, threading.get_ident(), _suspendable_frame(caller), _is_exit_stack(caller))
+    block = Block(lock, term, threading.get_ident(), _suspendable_frame(caller), _is_exit_stack(caller))
+    _open_blocks[term] = block
+    with _mutex.get():
+        for name in (lock.name, term.name):
+            _by_name.setdefault(name, {})[term] = block
     if not _is_called_by_a_pool(caller):  # the pool's next job would seem to be inside this block
-        _enclosing_terms.set((*_open_enclosing_terms(), term))
+        _innermost.set(_nested(term, _open_nesting()))
 
 
 def end(term: LeaseTerm) -> None:
     """Unregister the block of `term`."""
-    _open_blocks.pop(term, None)
-    _enclosing_terms.set(_open_enclosing_terms())
+    if block := _open_blocks.get(term):
+        with _mutex.get():
+            for name in (block.lock.name, term.name):
+                namesakes = _by_name.get(name)
+                if namesakes is not None:
+                    namesakes.pop(term, None)
+                    if not namesakes:
+                        _by_name.pop(name, None)
+        _open_blocks.pop(term, None)
+    _innermost.set(_open_nesting())
 
 
-def _open_enclosing_terms() -> tuple[LeaseTerm, ...]:
-    """Return `_enclosing_terms` without those whose blocks have ended, possibly in another context."""
-    return tuple(filter(_open_blocks.get, _enclosing_terms.get()))
+def blocks_named(name: str) -> list[Block]:
+    """Return the open blocks of the locks and leases with this name, oldest first."""
+    return list(_by_name.get(name, {}).values())
 
 
-def find_exiting_term(lock: object, caller: FrameType) -> LeaseTerm | None:
+def _nested(term: LeaseTerm, outer: _Nesting | None) -> _Nesting:
+    return _Nesting(term, outer, outer.depth + 1 if outer else 1)
+
+
+def _enclosing_terms() -> list[LeaseTerm]:
+    terms = []
+    nesting = _innermost.get()
+    while nesting:
+        terms.append(nesting.term)
+        nesting = nesting.outer
+    return terms
+
+
+def _open_nesting() -> _Nesting | None:
+    """Return `_innermost` without the ended blocks at its start, and without all of them once they are the majority."""
+    nesting = _innermost.get()
+    while nesting and nesting.term not in _open_blocks:
+        nesting = nesting.outer
+    if nesting and nesting.depth > 2 * len(_open_blocks):  # blocks have ended out of order
+        nesting = None
+        for term in reversed(list(filter(_open_blocks.get, _enclosing_terms()))):
+            nesting = _nested(term, nesting)
+    return nesting
+
+
+def find_exiting_term(lock: NamedLock, caller: FrameType) -> LeaseTerm | None:
     """Return the term of the block that `caller` is exiting, or None if that is ambiguous.
 
     Several blocks may hold permits through one `Semaphore` object, so the right one has to be found:
@@ -75,10 +132,16 @@ def find_exiting_term(lock: object, caller: FrameType) -> LeaseTerm | None:
     3. Otherwise the block was entered in another thread. If the lock has only one block, that is it. If it has several,
        choose one that has lost its lease, because releasing that is harmless.
     """
-    blocks = [block for block in list(_open_blocks.values()) if block.lock is lock]
+    generator = _suspendable_frame(caller)
+    innermost = _innermost.get()
+    nearest = innermost and _open_blocks.get(innermost.term)
+    if nearest and nearest == Block(lock, nearest.term, threading.get_ident(), generator, _is_exit_stack(caller)):
+        return nearest.term  # the usual case, which steps 1 and 2 would find only among all of a semaphore's holders
+    blocks = [block for block in blocks_named(lock.name) if block.lock is lock]
+    if len(blocks) == 1:
+        return blocks[0].term
 
     # 1. The calling generator's own block.
-    generator = _suspendable_frame(caller)
     own = [block for block in blocks if generator and block.generator == generator]
     if own:
         return own[-1].term
@@ -94,8 +157,6 @@ def find_exiting_term(lock: object, caller: FrameType) -> LeaseTerm | None:
         return enclosing[-1].term
 
     # 3. Another thread's block.
-    if len(blocks) == 1:
-        return blocks[0].term
     lost = [block for block in blocks if not block.term.valid]
     return lost[-1].term if lost else None
 
@@ -112,7 +173,7 @@ def would_wait_for_itself(register: Register, name: str) -> bool:
     """
     thread_id = threading.get_ident()
     bound_to_thread = thread_id == threading.main_thread().ident or in_event_loop()
-    for block in list(_open_blocks.values()):
+    for block in blocks_named(name):
         if block.thread != thread_id:
             continue
         term = block.term

@@ -1,5 +1,6 @@
 """How many round trips a free lock costs, and that the saving never starves a waiter."""
 
+import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 import election.locks.claims
-from election import Lock
+from election import Lock, ReadWriteLock
 from election.locks.gate import PAUSE_SECONDS
 from tests.support.registers import client, with_prefix
 from tests.support.servers.memcached import Memcached
@@ -56,6 +57,45 @@ def test_round_trips_of_a_name_that_is_new_or_was_last_used_here_or_elsewhere(ne
                 use(theirs, f"foreign-{number}")
             assert tuple(map(fewest_round_trips, ["order", "order", "foreign"])) == expected
             assert {f"order-{number}" for number in range(SAMPLES)} <= set(theirs.names())
+
+
+@pytest.mark.parametrize("new_server", [RedisServer, PostgreSQLServer, Memcached])
+def test_read_lock_takes_four_round_trips(new_server):
+    with (
+        new_server() as server,
+        Proxy(server.port) as proxy,
+        client(server.url.replace(f":{server.port}", f":{proxy.port}")) as register,
+    ):
+
+        def round_trips():
+            before = proxy.request_count
+            with ReadWriteLock("prices", store=register, ttl=TTL).read:
+                pass
+            return proxy.request_count - before
+
+        warm_up(register)
+        assert min(round_trips() for _ in range(SAMPLES)) == 4
+
+
+def test_occasional_lock_of_a_task_starts_no_thread_and_none_outlasts_the_loop():
+    def store_threads():
+        return {thread for thread in threading.enumerate() if thread.name in ("election-sender", "election-renewer")}
+
+    async def take(name):
+        async with Lock(name, store=register, ttl=TTL):
+            return store_threads() - earlier
+
+    async def main():
+        first = await take("order-1")
+        await asyncio.sleep(TTL)  # beyond the time at which its renewal was due
+        assert await take("order-2") == first
+        assert len(first) == 2
+
+    with RedisServer() as server, client(server.url) as register:
+        earlier = store_threads()
+        warm_up(register)
+        asyncio.run(main())
+        until(lambda: store_threads() <= earlier)
 
 
 @pytest.fixture

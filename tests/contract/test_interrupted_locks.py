@@ -1,0 +1,121 @@
+"""A signal handler raises at each place of a lock in turn. Its exception arrives, and nothing hangs or stays broken."""
+
+import asyncio
+import contextlib
+import itertools
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+import uvloop
+
+import election
+from election import Lock, ReadWriteLock, Semaphore
+from tests.support.alarms import Alarm
+from tests.support.registers import client, with_timeout
+from tests.support.servers.redis import RedisServer
+from tests.support.waiting import DEADLINE, SOON, until
+
+pytestmark = pytest.mark.usefixtures("no_garbage_collection")  # a finalizer would swallow the interruption
+
+TTL = 1.0
+PACKAGE = str(Path(election.__file__).parent)
+LOCKS = {
+    "lock": lambda name, store: Lock(name, store=store, ttl=TTL),
+    "permit": lambda name, store: Semaphore(name, 1, store=store, ttl=TTL),
+    "reader": lambda name, store: ReadWriteLock(name, store=store, ttl=TTL).read,
+}
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def store():
+    with RedisServer() as server, client(with_timeout(SOON, server.url)) as register:
+        Lock("first", store=register, ttl=TTL).acquire().resign()
+        until(lambda: register.remembers(1.1 * TTL))
+        Lock("second", store=register, ttl=TTL).acquire().resign()
+        yield register
+
+
+class Interrupter:
+    """Calls an installed signal handler at the `step`-th place in our code where Python could run it."""
+
+    def __init__(self, step, error):
+        self._step = step
+        self._error = error
+        self._places = itertools.count()
+        self.place = None
+
+    def _handle(self, *_):
+        raise self._error
+
+    def _profile(self, frame, event, argument):
+        if event == "c_return" and argument.__name__ in ("__enter__", "__exit__"):
+            return
+        is_ours = frame.f_code.co_filename.startswith(PACKAGE)
+        if is_ours and event in ("call", "c_return") and next(self._places) == self._step:
+            self.place = f"{frame.f_code.co_qualname}, line {frame.f_lineno}"
+            self._handle()
+
+    @contextlib.contextmanager
+    def armed(self):
+        previous = signal.signal(signal.SIGUSR1, self._handle)
+        try:
+            sys.setprofile(self._profile)
+            yield
+        finally:
+            sys.setprofile(None)
+            signal.signal(signal.SIGUSR1, previous)
+
+
+def interrupters(error):
+    """Yield one for each place, until one has not been reached."""
+    for step in itertools.count():
+        interrupter = Interrupter(step, error)
+        yield interrupter
+        if interrupter.place is None:
+            assert step > 50
+            return
+
+
+def new_lock(kind, store):
+    return LOCKS[kind](f"order-{next(_numbers)}", store)
+
+
+@pytest.mark.parametrize("kind", LOCKS)
+def test_timeout_reaches_a_thread(store, kind):
+    for interrupter in interrupters(Alarm):
+        lock = new_lock(kind, store)
+        try:
+            with interrupter.armed(), lock:
+                pass
+        except Alarm:
+            continue
+        assert interrupter.place is None
+
+
+@pytest.mark.parametrize("error", [SystemExit, Alarm])
+@pytest.mark.parametrize("kind", LOCKS)
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_exception_reaches_a_task_or_its_loop_and_later_locks_work(store, run, kind, error):
+    async def main(interrupter):
+        asyncio.get_running_loop().set_exception_handler(lambda _loop, context: seen.append(context.get("exception")))
+        lock = new_lock(kind, store)
+        async with asyncio.timeout(DEADLINE):
+            try:
+                with interrupter.armed():
+                    async with lock:
+                        pass
+            except Alarm as alarm:
+                seen.append(alarm)
+            async with new_lock(kind, store):
+                pass
+
+    for interrupter in interrupters(error):
+        seen = []
+        try:
+            run(main(interrupter))
+        except SystemExit as exc:
+            seen.append(exc)
+        assert interrupter.place is None or any(isinstance(each, error) for each in seen), interrupter.place
