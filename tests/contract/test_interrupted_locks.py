@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import dis
 import itertools
 import signal
 import sys
@@ -26,6 +27,7 @@ LOCKS = {
     "permit": lambda name, store: Semaphore(name, 1, store=store, ttl=TTL),
     "reader": lambda name, store: ReadWriteLock(name, store=store, ttl=TTL).read,
 }
+each_kind = pytest.mark.parametrize("kind", ["lock", "permit", pytest.param("reader", marks=pytest.mark.nightly)])
 _numbers = itertools.count()
 
 
@@ -36,6 +38,12 @@ def store():
         until(lambda: register.remembers(1.1 * TTL))
         Lock("second", store=register, ttl=TTL).acquire().resign()
         yield register
+
+
+def runs_handlers_on_entry(frame):
+    """A profiler also sees a generator that is closed, and a coroutine that resumes. Python runs no handler there."""
+    operation, argument = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
+    return dis.opname[operation] == "RESUME" and argument & 3 < 2  # 2 and 3 follow `yield from` and `await`
 
 
 class Interrupter:
@@ -52,6 +60,8 @@ class Interrupter:
 
     def _profile(self, frame, event, argument):
         if event == "c_return" and argument.__name__ in ("__enter__", "__exit__"):
+            return
+        if event == "call" and not runs_handlers_on_entry(frame):
             return
         is_ours = frame.f_code.co_filename.startswith(PACKAGE)
         if is_ours and event in ("call", "c_return") and next(self._places) == self._step:
@@ -83,7 +93,7 @@ def new_lock(kind, store):
     return LOCKS[kind](f"order-{next(_numbers)}", store)
 
 
-@pytest.mark.parametrize("kind", LOCKS)
+@each_kind
 def test_timeout_reaches_a_thread(store, kind):
     for interrupter in interrupters(Alarm):
         lock = new_lock(kind, store)
@@ -96,7 +106,7 @@ def test_timeout_reaches_a_thread(store, kind):
 
 
 @pytest.mark.parametrize("error", [SystemExit, Alarm])
-@pytest.mark.parametrize("kind", LOCKS)
+@each_kind
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def test_exception_reaches_a_task_or_its_loop_and_later_locks_work(store, run, kind, error):
     async def main(interrupter):
