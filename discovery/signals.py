@@ -8,7 +8,8 @@ import socket
 from typing import Any
 
 from election.clock import uptime
-from election.runtime.signals import DUPLICATE_SIGNAL_SECONDS, restore_in_children
+from election.runtime.forks import restore_in_children
+from election.runtime.signals import DUPLICATE_SIGNAL_SECONDS
 from election.stores.connections.idle_connection import is_readable
 
 _MAX_WAIT_SECONDS = 3600.0  # a selector rejects an infinite timeout

@@ -3,6 +3,7 @@
 import functools
 import logging
 import os
+import signal
 import sys
 import threading
 import weakref
@@ -151,3 +152,27 @@ if hasattr(os, "register_at_fork"):  # Windows has no fork
     # The forking thread is the one that survives in the child, so it can release the lock on both sides.
     os.register_at_fork(before=no_fork.acquire, after_in_parent=no_fork.release, after_in_child=no_fork.release)
     os.register_at_fork(after_in_child=_after_fork)
+
+
+def restore_in_children(handled: Callable[[], set[int]], restore: Callable[[], object]) -> None:
+    """Call `restore` in each forked child, and keep the `handled` signals pending until it has.
+
+    Otherwise a child would miss a signal that arrives first, and a pool may terminate its child immediately.
+    """
+    forking = threading.local()
+
+    def block() -> None:
+        numbers = handled()
+        if numbers:
+            already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+            forking.blocked = numbers - already_blocked
+
+    def unblock() -> None:
+        blocked = getattr(forking, "blocked", None)
+        forking.blocked = None  # this thread's next fork may block nothing
+        if blocked:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
+
+    call_after_fork(restore)
+    if hasattr(os, "register_at_fork"):  # in the child, this hook runs after those of `call_after_fork`
+        os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)

@@ -1,10 +1,8 @@
 """What all of our signal handlers share."""
 
 import contextlib
-import os
 import signal
 import sys
-import threading
 from collections.abc import Callable, Iterable
 from types import TracebackType
 
@@ -44,29 +42,3 @@ class suppress_failure(contextlib.suppress):  # noqa: N801 - it stands in for `c
         if cause is not None and cause is not callers_error and is_from_signal_handler(cause):
             raise cause from None
         return super().__exit__(kind, error, traceback)
-
-
-def restore_in_children(handled: Callable[[], set[int]], restore: Callable[[], object]) -> None:
-    """Call `restore` in each forked child, and keep the `handled` signals pending until it has.
-
-    Otherwise a child would miss a signal that arrives first, and a pool may terminate its child immediately.
-    """
-    from election.runtime.forks import call_after_fork  # deferred, because its logger imports this module
-
-    forking = threading.local()
-
-    def block() -> None:
-        numbers = handled()
-        if numbers:
-            already_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
-            forking.blocked = numbers - already_blocked
-
-    def unblock() -> None:
-        blocked = getattr(forking, "blocked", None)
-        forking.blocked = None  # this thread's next fork may block nothing
-        if blocked:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
-
-    call_after_fork(restore)
-    if hasattr(os, "register_at_fork"):  # in the child, this hook runs after those of `call_after_fork`
-        os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)

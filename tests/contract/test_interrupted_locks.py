@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import dis
+import inspect
 import itertools
 import signal
 import sys
@@ -42,6 +43,8 @@ def store():
 
 def runs_handlers_on_entry(frame):
     """A profiler also sees a generator that is closed, and a coroutine that resumes. Python runs no handler there."""
+    if frame.f_code.co_flags & inspect.CO_GENERATOR:
+        return frame.f_code.co_name == "_delivery"
     operation, argument = frame.f_code.co_code[frame.f_lasti : frame.f_lasti + 2]
     return dis.opname[operation] == "RESUME" and argument & 3 < 2  # 2 and 3 follow `yield from` and `await`
 
