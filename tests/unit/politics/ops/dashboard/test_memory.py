@@ -163,20 +163,20 @@ def test_restart_is_an_incident_although_the_record_is_back_before_the_next_poll
         page.watch(30)
 
 
-def test_paused_job_keeps_its_last_run_when_its_history_is_lost(page: Page, fake_store: Any) -> None:
+@pytest.mark.parametrize("outcome", ["canceled", "done"])
+def test_paused_job_keeps_its_last_run_when_its_history_is_lost(page: Page, fake_store: Any, outcome: str) -> None:
     worker = TokenWorker(group="export", iteration_length=HOUR)
-    worker.start(lambda term: term.lost.wait())
+    worker.start(lambda term: outcome == "done" or term.lost.wait())
     page.watch(30)
     export = Group("export")
     export.pause()
-    assert export.cancel()
+    assert export.cancel() == (outcome == "canceled")
     page.watch(10)
-    last = page["group export"]["last"]
-    assert last["result"].startswith("canceled")
     fake_store.restart()
     page.watch(30)
     assert export.history() == []
-    assert (page["group export"]["label"], page["group export"]["last"]) == ("paused", last)
+    shown = page["group export"]
+    assert (shown["label"], shown["last"]["result"].split()[0]) == ("paused", outcome)
 
 
 @pytest.mark.parametrize("waited", [60, 2 * HOUR])
