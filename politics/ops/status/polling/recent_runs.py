@@ -8,13 +8,12 @@ from typing import NamedTuple
 from election import Register, StoreUnavailable
 from election.admin.many_leases import group_by_server, read_many
 from politics.ops.status.row import Row
-from politics.worker.history.cell import decode_history, history_key
-from politics.worker.history.runs import RunRecord
+from politics.worker.history.cell import LazyRuns, history_key
 
 
 class _History(NamedTuple):
     encoded: bytes
-    runs: list[RunRecord]
+    runs: LazyRuns
 
 
 class RecentRuns:
@@ -47,4 +46,4 @@ class RecentRuns:
             if cell is None:
                 self._known.pop(group, None)
             elif group not in self._known or self._known[group].encoded != cell.data:
-                self._known[group] = _History(cell.data, decode_history(cell.data).runs)
+                self._known[group] = _History(cell.data, LazyRuns(cell.data))
