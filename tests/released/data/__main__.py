@@ -28,6 +28,7 @@ MOVED_MODULES = {
         "discovery.board": "discovery.store_announcements",
         "politics.runtime.metadata": "politics.runtime.run.metadata",
     },
+    "2.2.0": {"politics.worker.history.runs import history_key": "politics.worker.history.cell import history_key"},
 }
 """The internal modules that an inherited `write.py` imports, by the release that has moved them."""
 
