@@ -8,7 +8,12 @@ from typing import Any, NamedTuple
 
 from election import BadPolicy
 from election.runtime.callables import layers_of, name_of
-from politics.runtime.run.term_parameter import accepting_term, check_term_parameter, has_term_first
+from politics.runtime.run.term_parameter import (
+    accepting_term,
+    check_term_parameter,
+    has_term_first,
+    optional_first_parameter,
+)
 
 _MARK = "_politics_resumable"
 
@@ -53,9 +58,11 @@ def check_resumable(work: Callable[..., object], *arguments: str) -> None:
     `arguments` names those that the worker passes before the term.
     """
     is_wrapped = False
+    is_method = False
     for function, bound_arguments in layers_of(work):
         job = _job_of(function)
         if job is None:
+            is_method = is_method or inspect.ismethod(function)
             is_binding = inspect.ismethod(function) or isinstance(function, functools.partial)
             is_wrapped = is_wrapped or (hasattr(function, "__wrapped__") and not is_binding)
             continue
@@ -68,6 +75,12 @@ def check_resumable(work: Callable[..., object], *arguments: str) -> None:
             )
         leading = [*["self"] * bound_arguments, *arguments]
         checked_call(job.source, "source", leading)
+        if is_method and (optional := optional_first_parameter(job.source)) not in (None, "self", "_"):
+            name = name_of(job.source)
+            raise BadPolicy(
+                f"{name} is the source of a resumable method, so it would get self as {optional}, instead of the "
+                f"default. Write @resumable(lambda self: {name}()), or give it a first parameter self"
+            )
         checked_call(job.function, "function", [*leading, "item"])
 
 

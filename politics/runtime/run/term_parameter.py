@@ -82,6 +82,12 @@ def has_term_first(job: Callable[..., object]) -> bool:
     return parameter is not None and parameter.name in _term_parameters(job)
 
 
+def optional_first_parameter(function: Callable[..., object]) -> str | None:
+    """Return the name of the function's first parameter, if that has a default."""
+    parameter = _parameter_at(function, 0)
+    return parameter.name if parameter and parameter.default is not parameter.empty else None
+
+
 def check_term_parameter(group: str, job: Callable[..., object], *arguments: str) -> None:
     """Raise `BadPolicy` if the term would be passed to a parameter that may not be meant for it.
 

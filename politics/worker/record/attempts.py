@@ -24,8 +24,11 @@ MAX_CRASHES = 5
 CRASHES = "crashes"
 """The metadata key for the crash count."""
 MAX_RETRIES = 1000
+"""The largest `Retry.retries`."""
 MAX_ERRORS = 999_999
-"""The error count stops here, which bounds its size in the record."""
+"""The counts of errors and retries stop here, which bounds their size in the record."""
+TIMEOUTS = "timeouts"
+"""The metadata key for `Attempts.timeouts`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +38,8 @@ class Retry:
         on_error = Retry(retries=3, backoff=60, max_backoff=600, on=(httpx.TransportError, TimeoutError))
 
     Any worker may run a retry. `term.attempt` counts the runs, and `term.takeover` is set. A retry is dropped if the
-    next tick or iteration comes first.
+    next tick or iteration comes first. In a `resumable` job, an error counts only until the next finished item, and the
+    delay then starts again from `backoff`.
 
     Args:
         retries: how many runs may follow the first, up to 1000.
@@ -99,9 +103,13 @@ def explain_mismatch(policy: Retry, error: BaseException) -> str:
     return "this kind of error is not retried"
 
 
-def read_on_error(on_error: str | Retry) -> bool | Retry:
-    """Return the `Retry` policy of an `on_error` setting, or else whether it retries without limit."""
-    if isinstance(on_error, Retry):
+type ErrorPolicy = Retry | bool | None
+"""An `on_error` setting: a `Retry`, whether it retries without limit, or None if it is not set."""
+
+
+def read_on_error(on_error: str | Retry | None) -> ErrorPolicy:
+    """Return the policy of an `on_error` setting."""
+    if on_error is None or isinstance(on_error, Retry):
         return on_error
     return on_error == "retry"
 
@@ -116,12 +124,14 @@ class Attempts:
         retries: the retries that have started under `Retry`.
         retry_ms: when the pending retry is due, or 0 if there is none. For a tick this is Unix time. Slots do not use
             the wall clock, so for a slot it is the milliseconds before the slot's end.
+        timeouts: how many of a `resumable` job's errors and retries are due to its time limit.
     """
 
     crashes: int = 0
     errors: int = 0
     retries: int = 0
     retry_ms: int = 0
+    timeouts: int = 0
 
     @property
     def number(self) -> int:
@@ -148,6 +158,10 @@ class Attempts:
         """Return these attempts plus one error."""
         return replace(self, errors=min(self.errors + 1, MAX_ERRORS))
 
+    def after_timeout(self) -> "Attempts":
+        """Return these attempts plus one timeout. The attempt itself is counted as an error or by its retry."""
+        return replace(self, timeouts=min(self.timeouts + 1, MAX_RETRIES))
+
     def with_retry(self, retry_ms: int) -> "Attempts":
         """Return these attempts with a pending retry, or with none if `retry_ms` is 0."""
         return replace(self, retry_ms=retry_ms)
@@ -173,7 +187,13 @@ class Attempts:
         return {key: count for key, count in counts.items() if count}
 
 
-_LIMITS = {CRASHES: MAX_CRASHES, "errors": MAX_ERRORS, "retries": MAX_RETRIES, "retry_ms": MAX_NUMBER}
+_LIMITS = {
+    CRASHES: MAX_CRASHES,
+    "errors": MAX_ERRORS,
+    "retries": MAX_ERRORS,
+    "retry_ms": MAX_NUMBER,
+    TIMEOUTS: MAX_RETRIES,
+}
 """The metadata key of each field of `Attempts`, and its largest valid value."""
 
 

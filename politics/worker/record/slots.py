@@ -13,6 +13,7 @@ A slot starts every `iteration_length` seconds. The lease record's metadata desc
 - `skipped` marks a slot that is `done` only because of a pause, so that monitoring does not take it for a success.
 - `cause` says whether the last failure ended a process. It and `ok_ms` influence who runs a slot: see `priority.py`.
 - `crashes`, `errors`, `retries` and `retry_ms` count and limit the reruns of a slot. See `attempts.py`.
+- `from` marks the slot of `politics retry`, and names the slot whose progress it takes over. See `progress.py`.
 """
 
 import math
@@ -26,6 +27,7 @@ from election.rules import View, is_own_takeover
 from politics.worker.record.attempts import Attempts, read_attempts
 from politics.worker.record.failures import Failures, count_crash, read_failures, read_success, success_note
 from politics.worker.record.instants import FAR_MS
+from politics.worker.record.orders import continues_note, read_continues
 
 RUNNING = "running"
 DONE = "done"
@@ -45,6 +47,22 @@ class Slot:
     succeeded: int = field(default=0, compare=False)
     skipped: bool = field(default=False, compare=False)
     """Whether it is done without a run, because the group was paused."""
+    continues: int = field(default=0, compare=False)
+    """The number of the slot that an operator has retried with this one, or 0."""
+
+    counts_failures = True
+    """See `Tick.counts_failures`."""
+
+    @property
+    def is_retry(self) -> bool:
+        """Whether `politics retry` has started this slot."""
+        return bool(self.continues)
+
+    @property
+    def run_ids(self) -> range:
+        """The slots whose progress is that of the last run. Every run erases or renames its predecessor's."""
+        first = 1 if self.skipped else self.continues or self.number
+        return range(first, self.number + 1)
 
     @property
     def retry_at(self) -> float:
@@ -65,6 +83,7 @@ class Slot:
         note = {"slot": self.number, "work": work, "left_ms": left_ms}
         if self.skipped:
             note["skipped"] = True
+        note |= continues_note(self.continues)
         return note | self.failures.note() | self.attempts.note() | success_note(self.succeeded)
 
 
@@ -105,7 +124,8 @@ def read_note(note: Mapping[str, Any], received: float, length: float) -> Slot |
     left_seconds = max(left_ms, -FAR_MS) / 1000
     ends = received + min(left_seconds, length)
     skipped = note.get("skipped") is True
-    return Slot(number, ends, work == DONE, read_failures(note), read_attempts(note), read_success(note), skipped)
+    counts = (read_failures(note), read_attempts(note), read_success(note))
+    return Slot(number, ends, work == DONE, *counts, skipped, read_continues(note, number))
 
 
 def merge(known: Slot | None, seen: Slot | None) -> Slot | None:
@@ -182,6 +202,7 @@ def next_turn(
     crashed: bool = False,
     paused: bool = False,
     triggered: bool = False,
+    continues: int = 0,
     canceled: bool = False,
 ) -> Turn:
     """Decide what a new leader does at `now`, or a sticky leader when its slot has ended.
@@ -198,6 +219,7 @@ def next_turn(
         crashed: the result of `implies_crash`. It counts against an interrupted slot.
         paused: an interrupted or failed slot does not run again.
         triggered: an operator has requested a run after `known`. It is an extra slot that ends when `known` would have.
+        continues: the slot that this trigger retries, or 0. A slot that is due anyway is no retry, and does all items.
         canceled: an operator has canceled `known`, so it is neither rerun nor retried.
     """
     if known is None:
@@ -226,12 +248,16 @@ def next_turn(
 
     # 3. Start the current slot, unless a lost leader may have started it and it must not run twice.
     slot, skipped = _current_slot(last, length, now)
+    is_extra = triggered and (paused or now < last.ends)
+    if is_extra:
+        slot = replace(slot, continues=continues)
     if lost and not rerun:
         given_up = (*given_up, slot.number)
         if not paused:  # it would have been skipped anyway
             slot = replace(slot, failures=slot.failures.after_dropping(1))
         return Turn(replace(slot, done=True), run=False, skipped=skipped, given_up=given_up, failed=failed)
-    return Turn(slot, run=True, takeover=lost, skipped=skipped, given_up=given_up, failed=failed)
+    takeover = lost or slot.is_retry
+    return Turn(slot, run=True, takeover=takeover, skipped=skipped, given_up=given_up, failed=failed)
 
 
 def _count_interruption(slot: Slot, *, crashed: bool, canceled: bool, rerun: bool) -> Slot:

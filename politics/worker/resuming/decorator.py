@@ -31,6 +31,9 @@ def resumable[T](
     Each attempt reads the whole source, and calls the function for one item at a time, in the order of the keys. An
     item is done when the function returns, so commit its work before that. An interruption can repeat one item.
 
+    Without `on_error`, an item that raises is tried once more, within 30 s. `politics retry` finishes a run that has
+    given up.
+
     Args:
         source: returns the items, and changes nothing. For an async job, it may be async or return an async iterable.
             Like the function, it may take the term as its last argument. Both get the job's own arguments first:

@@ -71,10 +71,14 @@ class Health:
         health = replace(self, will_rerun=False, hook_error=hook_error, hook_failures=hook_failures)
         return replace(health, is_forgiven=False) if hook_error else health
 
-    def after_run(self, *, done: bool, failed: bool) -> "Health":
-        """Return the health after a run. One that is neither `done` nor `failed` was interrupted."""
+    def after_run(self, *, done: bool, failed: bool, has_recovered: bool = False) -> "Health":
+        """Return the health after a run. One that is neither `done` nor `failed` was interrupted.
+
+        If it `has_recovered` from an error before it failed, the earlier failures no longer count.
+        """
         if failed:
-            return replace(self, failures=self.failures + 1, will_rerun=not done, is_forgiven=False)
+            failures = 1 if has_recovered else self.failures + 1
+            return replace(self, failures=failures, will_rerun=not done, is_forgiven=False)
         if done:
             return replace(self, failures=0, will_rerun=False)
         return replace(self, will_rerun=False)  # an interruption says nothing about this host
@@ -159,9 +163,9 @@ class Yielding:
         self._has_failed_in_term = False
         self._has_handed_over = False
 
-    def count_run(self, *, done: bool, failed: bool) -> None:
+    def count_run(self, *, done: bool, failed: bool, has_recovered: bool = False) -> None:
         """Note how a run has ended. See `Health.after_run`."""
-        self.health = self.health.after_run(done=done, failed=failed)
+        self.health = self.health.after_run(done=done, failed=failed, has_recovered=has_recovered)
         if failed:
             self._has_failed_in_term = True
 

@@ -9,15 +9,12 @@ from hypothesis import strategies as st
 from politics.worker.record.attempts import Attempts
 from politics.worker.record.failures import MANY_INTERRUPTIONS, Failures
 from politics.worker.record.progress import (
-    MAX_KEY_BYTES,
     ItemProgress,
     RunName,
-    count_passed,
     keeps_being_interrupted,
     progress_field,
     progress_to_continue,
     read_progress,
-    stored_key,
 )
 
 RUN = RunName(7, 1000)
