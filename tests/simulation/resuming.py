@@ -24,13 +24,13 @@ from election import Event as WorkerEvent
 from election.cell import LeaseCell
 from election.record import Record, State
 from politics import Retry, Term, resumable
-from politics.worker import iteration
 from politics.worker.iteration import IterationRunner
 from politics.worker.record.attempts import read_attempts
 from politics.worker.record.failures import read_failures
 from politics.worker.record.orders import TRIGGER
-from politics.worker.record.progress import RunName, count_passed, progress_to_continue, read_progress
-from politics.worker.resuming import loop, writer
+from politics.worker.record.progress import RunName, progress_to_continue, read_progress
+from politics.worker.resuming import attempt, loop, writer
+from politics.worker.resuming.keys import count_passed
 from politics.worker.resuming.tracker import UNTRACKED
 from tests.simulation import threads
 from tests.simulation.backups import BackupWorld
@@ -247,7 +247,7 @@ SIMULATIONS = [
 KEPT_WITHOUT_NOTE = (LeaseCell, "record", record_with_progress_but_no_note)
 BROKEN_RULES = {
     (SlotItemWorld, FAILOVER_FAULTS): {
-        "a rerun starts from the top": [(iteration, "progress_to_continue", lambda *_args: None)],
+        "a rerun starts from the top": [(attempt, "progress_to_continue", lambda *_args: None)],
         "a rerun starts one item late": [(loop, "count_passed", lambda *args: count_passed(*args) + 1)],
         "the next item does not wait for the write": [(writer, "set_progress", waits_for_no_write)],
         "an item that returns early is recorded": [(loop.ItemLoop, "_check_finished", lambda *_args: None)],
@@ -259,7 +259,7 @@ BROKEN_RULES = {
         "a record without a note keeps the progress": [KEPT_WITHOUT_NOTE],
     },
     (MixedSlotItemWorld, ("resign",)): {
-        "a rerun continues from another run's progress": [(iteration, "progress_to_continue", continues_any_run)],
+        "a rerun continues from another run's progress": [(attempt, "progress_to_continue", continues_any_run)],
     },
 }
 CAUGHT = tuple(
@@ -272,7 +272,7 @@ NEVER_CAUGHT = (
     Breakage(
         "progress",
         "a first attempt continues",
-        ((iteration, "progress_to_continue", continues_at_any_attempt),),
+        ((attempt, "progress_to_continue", continues_at_any_attempt),),
         LOSSY_FAULTS,
         MixedSlotItemWorld,
     ),

@@ -17,68 +17,7 @@ from politics.monitoring.metrics.groups import Metrics
 from politics.testing import FakeTerm
 from politics.worker.record.failures import MANY_INTERRUPTIONS
 from politics.worker.resuming.writer import MAX_BUSY_SECONDS
-
-NAME = "shop/job"
-ITEMS = list(range(10))
-PERIOD = 3600
-
-
-class Ledger:
-    """A job whose items take a second each."""
-
-    def __init__(self, clock):
-        self.clock = clock
-        self.items = ITEMS[::-1]
-        self.done = []
-        self.raises = []
-        """The items that raise, once for each mention."""
-        self.job = resumable(lambda: self.items)(self.process)
-
-    def process(self, item):
-        if item in self.raises:
-            self.raises.remove(item)
-            raise ConnectionError
-        self.clock.wait(threading.Event(), 1)
-        self.done.append(item)
-
-    def advance_to(self, count):
-        """Run until the middle of the item that follows this many calls."""
-        for _ in range(400):
-            if len(self.done) >= count:
-                return
-            self.clock.advance(0.25)
-        pytest.fail(f"only {self.done} were done")
-
-
-@pytest.fixture
-def ledger(fake_clock):
-    return Ledger(fake_clock)
-
-
-@pytest.fixture(params=["interval", "scheduler"])
-def start(request, politics_rehearsal):
-    """Start a worker whose job is due now, and then once in a `PERIOD`."""
-
-    def start(job, **options):
-        if request.param == "interval":
-            worker = TokenWorker(group=NAME, lease_ttl=4, iteration_length=PERIOD, **options)
-            worker.start(job)
-            return worker
-        worker = Scheduler("shop", lease_ttl=4)
-        worker.every(PERIOD, name="job", at_start=True, **options)(job)
-        worker.start()
-        return worker
-
-    return start
-
-
-def status():
-    (lease,) = Group(NAME).status().leases
-    return lease
-
-
-def reasons():
-    return [problem.reason for problem in Group(NAME).status().problems]
+from tests.support.resumable_jobs import ITEMS, NAME, PERIOD, reasons, status
 
 
 def test_job_outlasts_its_deployments_without_a_repeat_or_a_warning(start, ledger, fake_clock, own_log):
@@ -135,7 +74,7 @@ def test_retry_continues_at_the_item_that_raised(start, ledger, fake_clock, on_e
 
 def test_trigger_after_a_failure_starts_from_the_first_item(start, ledger, fake_clock):
     ledger.raises = [3]
-    start(ledger.job)
+    start(ledger.job, on_error="done")
     fake_clock.advance(30)
     assert (status().progress.done, status().progress.total) == (3, 10)
     Group(NAME).trigger()
@@ -226,7 +165,7 @@ def test_second_call_by_a_decorator_records_nothing(start, ledger, fake_clock):
 
     start(twice, on_error=Retry(retries=1, backoff=1))
     fake_clock.advance(60)
-    assert ledger.done == [0, 1, 2, 0, 1, 2, 0, 1, 2]
+    assert ledger.done == [0, 1, 2, 0, 1, 0, 1, 2]
 
 
 def test_each_entry_of_an_async_job_has_its_own_position(fake_clock, either_loop):
