@@ -79,7 +79,7 @@ def test_largest_record_keeps_its_progress(work):
     if work != SKIPPED:
         attempts = Attempts(crashes=4, retries=9999, retry_ms=0 if work == RUNNING else now, timeouts=99)
         tick = replace(tick, attempts=attempts, backfill=now - 1, latest=FAILED)
-    notes = [tick.note() | {RUN_AGE: 99_999}]
+    notes = [tick.note() | ({RUN_AGE: 99_999} if work == RUNNING else {})]
     if work != FAILED:  # only a first attempt, or a skip, is written with the ticks that were missed before it
         notes.append(replace(tick, skipped=skips, attempts=Attempts(), through=0).note())
     orders = {"paused": now // 1000, "cancel": now, "trigger": ["3f9a01c2", now, now]}

@@ -39,6 +39,7 @@ def test_delay_starts_again_after_a_finished_item(start, ledger, fake_clock):
     assert ledger.done == ITEMS
 
 
+@pytest.mark.slow
 def test_run_outlasts_more_errors_than_any_policy_allows(start, fake_clock):
     seen = set()
 
@@ -49,7 +50,10 @@ def test_run_outlasts_more_errors_than_any_policy_allows(start, fake_clock):
             raise ConnectionError
 
     start(job, on_error=Retry(retries=1, backoff=0.001))
-    fake_clock.advance(1500)
+    while len(seen) < 1010:
+        fake_clock.advance(20)
+        assert status().failures.count <= 1
+    fake_clock.advance(20)
     assert Group(NAME).history()[0].outcome == "done"
 
 

@@ -1,5 +1,6 @@
 """`Group.retry` does the rest of the last run. It skips no item, repeats none, and otherwise refuses."""
 
+import logging
 import threading
 from datetime import timedelta
 
@@ -45,7 +46,8 @@ def outcome_of(run, clock, seconds=60):
     return run.poll().outcome
 
 
-def test_retry_finishes_the_run_and_repairs_the_job(failed, ledger, fake_clock, advice, own_log):
+def test_retry_finishes_the_run_and_repairs_the_job(failed, ledger, fake_clock, advice, caplog):
+    caplog.set_level(logging.INFO)
     assert advice().count(f"politics retry {NAME}") == 2
     assert "trigger" not in advice()
     assert outcome_of(job.retry(), fake_clock) == "done"
@@ -53,8 +55,8 @@ def test_retry_finishes_the_run_and_repairs_the_job(failed, ledger, fake_clock, 
     retry, failure = job.history()
     assert (retry.tick, retry._is_retry, failure._is_retry) == (failure.tick, True, False)
     assert reasons() == []
-    assert "retry of" in own_log.text
-    assert "backfill" not in own_log.text + advice()
+    assert "retry of" in caplog.text
+    assert "backfill" not in caplog.text + advice()
     with pytest.raises(ElectionError, match="no failed run"):
         job.retry()
 

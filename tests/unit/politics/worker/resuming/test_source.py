@@ -107,7 +107,7 @@ def test_optional_parameter_does_not_get_self(fake_clock):
         def perform(self, customer): ...
 
     with pytest.raises(BadPolicy, match=r"lambda self: customers\(\)"):
-        Biller().start()
+        Biller(group="job").start()
 
 
 def test_optional_parameter_may_get_the_key_of_an_entry(fake_clock):
