@@ -1,4 +1,4 @@
-"""The run history opens intact, and the previous release adds its runs to ours."""
+"""The run history opens intact, also after an earlier release has added its runs to ours."""
 
 import json
 import re
@@ -9,12 +9,12 @@ from politics import Scheduler, run_history
 from politics.worker.history.reader import read_histories
 from politics.worker.history.retention import MAX_RUNS
 from politics.worker.history.runs import to_unix_ms
-from tests.released import PREVIOUS, run_released, written_since
+from tests.released import releases_from, run_released, written_since
 from tests.support.samples import DATA, check_history, fill, load_sample
 
 NAME = "shop/send"
 SAMPLE_SECONDS = 150.5
-PREVIOUS_SCHEDULER = """
+OLD_SCHEDULER = """
 import json, sys
 from politics import Scheduler, run_history
 from politics.testing import Rehearsal
@@ -35,9 +35,10 @@ with Rehearsal() as test:
 
 
 @written_since("0.3.0")
-def test_run_history(store):
+def test_run_history(store, release):
     check_history(store)
-    assert {run.where for run in run_history("retried", store=store)} == {None}
+    has_line = release in releases_from("2.2.0")
+    assert {(bool(run.where), run.item) for run in run_history("retried", store=store)} == {(has_line, None)}
 
 
 def history_in(register):
@@ -57,9 +58,9 @@ def test_kept_failures_have_their_line(fake_store):
 
 
 @pytest.mark.parametrize("late", [0, 10], ids=["prepends", "rewrites"])
-def test_previous_release_appends_and_the_failure_that_it_drops_is_admitted(fake_store, fake_clock, tmp_path, late):
+def test_release_2_1_appends_and_the_failure_that_it_drops_is_admitted(fake_store, fake_clock, tmp_path, late):
     sample = (DATA / "2.2.0" / "kept_failures.json").read_text()
-    cells = json.loads(run_released(PREVIOUS, PREVIOUS_SCHEDULER, sample, str(SAMPLE_SECONDS + late), folder=tmp_path))
+    cells = json.loads(run_released("2.1.0", OLD_SCHEDULER, sample, str(SAMPLE_SECONDS + late), folder=tmp_path))
     fake_clock.advance(SAMPLE_SECONDS + late + 0.6)
     register = fill(fake_store, cells)
     theirs = history_in(register)

@@ -1,4 +1,4 @@
-"""`term.last_success` continues from the records of every release, and the previous release never makes it too late."""
+"""`term.last_success` continues from the records of every release, and what release 2.1 has left never makes it too late."""
 
 import json
 
@@ -6,10 +6,10 @@ import pytest
 
 from election import look
 from politics import Scheduler
-from tests.released import PREVIOUS, run_released
+from tests.released import run_released
 from tests.support.samples import DATA, fill, load_sample
 
-PREVIOUS_SCHEDULER = """
+OLD_SCHEDULER = """
 import json, sys
 from politics import Group, Scheduler
 from politics.testing import Rehearsal
@@ -49,9 +49,9 @@ def test_last_success_is_kept_after_a_failure_and_a_stop(fake_store, fake_clock)
 
 
 @pytest.mark.parametrize(("seconds", "expected"), [(10, None), (20, "02:30")], ids=["idle", "succeeds"])
-def test_previous_release_drops_it_or_adds_its_own_success(fake_store, fake_clock, tmp_path, seconds, expected):
+def test_release_2_1_drops_it_or_adds_its_own_success(fake_store, fake_clock, tmp_path, seconds, expected):
     sample = (DATA / "2.2.0" / "last_success.json").read_text()
-    cells = json.loads(run_released(PREVIOUS, PREVIOUS_SCHEDULER, sample, str(seconds), folder=tmp_path))
+    cells = json.loads(run_released("2.1.0", OLD_SCHEDULER, sample, str(seconds), folder=tmp_path))
     fake_clock.advance(135 + seconds)
     register = fill(fake_store, cells)
     assert "ok" not in look(register, "shop/stopped").note

@@ -1,14 +1,14 @@
-"""A resumable job continues from its stored progress, also after the previous release has rerun it as a plain job."""
+"""A resumable job continues from its stored progress, also after release 2.1 has rerun it as a plain job."""
 
 import json
 
 import pytest
 
 from politics import Scheduler, resumable
-from tests.released import PREVIOUS, run_released
+from tests.released import run_released
 from tests.support.samples import DATA, fill
 
-PREVIOUS_SCHEDULER = """
+OLD_SCHEDULER = """
 import json, sys
 from politics import Group, Scheduler
 from politics.testing import Rehearsal
@@ -33,7 +33,7 @@ with Rehearsal() as test:
 def test_rerun_continues_from_the_sample(fake_store, fake_clock, tmp_path, is_rolled_back, name, width):
     sample = (DATA / "2.2.0" / "progress.json").read_text()
     if is_rolled_back:
-        sample = run_released(PREVIOUS, PREVIOUS_SCHEDULER, sample, folder=tmp_path)
+        sample = run_released("2.1.0", OLD_SCHEDULER, sample, folder=tmp_path)
     fake_clock.advance(120)
     fill(fake_store, json.loads(sample))
     done = []

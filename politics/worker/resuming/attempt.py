@@ -19,7 +19,7 @@ from politics.worker.record.progress import (
     progress_to_take_over,
 )
 from politics.worker.resuming.keys import describe_key
-from politics.worker.resuming.tracker import Position, Tracker
+from politics.worker.resuming.tracker import NextItem, Tracker
 from politics.worker.resuming.writer import ProgressWriter
 
 
@@ -37,7 +37,7 @@ class ItemAttempt:
         self._assignment = assignment
         self._store_options = store_options
         self._run = RunName(assignment.run_id, assignment.state.succeeded)
-        self._position: Position | None = None
+        self._position: NextItem | None = None
         state = assignment.state
         field = lease.current_record().progress
         self._taken_over = progress_to_take_over(field, state.run_ids, state.succeeded)
@@ -68,7 +68,7 @@ class ItemAttempt:
             restart_command=self._restart_command() if self._assignment.is_retry else "",
         )
 
-    def _move_to(self, position: Position) -> None:
+    def _move_to(self, position: NextItem) -> None:
         self._position = position
 
     def _restart_command(self) -> str:

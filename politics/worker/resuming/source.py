@@ -5,7 +5,7 @@ from collections.abc import AsyncIterable, Callable, Iterable, Iterator
 from typing import Any
 
 from election import BadPolicy
-from politics.worker.resuming.keys import Entry, entry_for, sort_by_key
+from politics.worker.resuming.keys import KeyedItem, entry_for, sort_by_key
 
 _GROUP = type(next(itertools.groupby("a"))[1])
 """The type of the groups of `groupby`. Reading the next group empties the last."""
@@ -13,7 +13,7 @@ _GROUP = type(next(itertools.groupby("a"))[1])
 type Key = Callable[[Any], object] | None
 
 
-def read_entries(items: Iterable[object] | None, key: Key) -> list[Entry]:
+def read_entries(items: Iterable[object] | None, key: Key) -> list[KeyedItem]:
     """Return a source's items, sorted by key.
 
     Raises:
@@ -26,7 +26,7 @@ def read_entries(items: Iterable[object] | None, key: Key) -> list[Entry]:
     return _checked([entry_for(item, key) for item in items])
 
 
-async def read_entries_async(items: Any, key: Key) -> list[Entry]:
+async def read_entries_async(items: Any, key: Key) -> list[KeyedItem]:
     """Like `read_entries`, but also for an async iterable."""
     if not isinstance(items, AsyncIterable):
         return read_entries(items, key)
@@ -51,7 +51,7 @@ def _has_group(item: object) -> bool:
     return type(item) is _GROUP or (isinstance(item, tuple) and any(map(_has_group, item)))
 
 
-def _checked(entries: list[Entry]) -> list[Entry]:
+def _checked(entries: list[KeyedItem]) -> list[KeyedItem]:
     """Return the entries sorted by key, unless one object is among them with two keys."""
     first_keys: dict[int, object] = {}
     if any(first_keys.setdefault(id(item), key) != key for key, item in entries):

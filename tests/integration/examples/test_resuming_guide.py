@@ -41,7 +41,10 @@ def test_bad_address_holds_up_nobody():
     page = {"print": output, "__name__": "guide"}
     exec(MAILS, page)
     page["mail"](FakeTerm())
-    assert [call.args[0] for call in output.call_args_list[2:]] == ["customer 2 has a bad address", "mailing customer 3"]
+    assert [call.args[0] for call in output.call_args_list[2:]] == [
+        "customer 2 has a bad address",
+        "mailing customer 3",
+    ]
 
 
 def test_queue_gets_one_job_for_each_customer(tmp_path, monkeypatch):

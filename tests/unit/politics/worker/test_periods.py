@@ -184,7 +184,7 @@ def test_resumable_job_continues_within_its_period(fake_clock):
     def start():
         jobs = Scheduler("shop")
 
-        @jobs.cron("* * * * *")
+        @jobs.cron("* * * * *", on_error="done")
         @resumable(events, key=int)
         def sweep(event, term):
             if event in failures:

@@ -11,15 +11,15 @@ def ledger(fake_clock):
 
 @pytest.fixture(params=["interval", "scheduler"])
 def start(request, politics_rehearsal):
-    """Start a worker whose job is due now, and then once in a `PERIOD`."""
+    """Start a worker whose job is due now, and then once in a `period`."""
 
-    def start(job, **options):
+    def start(job, period=PERIOD, **options):
         if request.param == "interval":
-            worker = TokenWorker(group=NAME, lease_ttl=4, iteration_length=PERIOD, **options)
+            worker = TokenWorker(group=NAME, lease_ttl=4, iteration_length=period, **options)
             worker.start(job)
             return worker
         worker = Scheduler("shop", lease_ttl=4)
-        worker.every(PERIOD, name="job", at_start=True, **options)(job)
+        worker.every(period, name="job", at_start=True, **options)(job)
         worker.start()
         return worker
 

@@ -39,7 +39,7 @@ def test_delay_starts_again_after_a_finished_item(start, ledger, fake_clock):
     assert ledger.done == ITEMS
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_run_outlasts_more_errors_than_any_policy_allows(start, fake_clock):
     seen = set()
 

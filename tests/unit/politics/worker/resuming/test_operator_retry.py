@@ -13,7 +13,7 @@ from politics.ops.status.group_status import read_rows
 from politics.ops.status.health_check import check_problems
 from politics.ops.status.summaries import detail_lines
 from politics.worker.resuming.attempt import ItemAttempt
-from tests.support.resumable_jobs import ITEMS, NAME, PERIOD, reasons, status
+from tests.support.resumable_jobs import ITEMS, NAME, reasons, status
 
 job = Group(NAME)  # it finds the store at each call
 
@@ -84,10 +84,10 @@ def test_retry_that_fails_keeps_the_position_and_shows_its_own_error(start, ledg
 
 def test_retry_hurries_one_that_is_waiting(start, ledger, fake_clock, own_log):
     ledger.raises = [4]
-    start(ledger.job, on_error=Retry(backoff=1000))
+    start(ledger.job, on_error=Retry(backoff=150))
     fake_clock.advance(30)
-    assert outcome_of(job.retry(), fake_clock) == "done"
-    fake_clock.advance(1000)
+    assert outcome_of(job.retry(), fake_clock, 20) == "done"
+    fake_clock.advance(150)
     assert ledger.done == ITEMS
     assert "not retrying" not in own_log.text
 
@@ -132,11 +132,13 @@ def test_retry_continues_after_too_many_crashes(start, ledger, fake_clock, fake_
     assert before + ledger.done == ITEMS
 
 
-def test_retry_works_in_a_pause_that_has_skipped_runs(failed, ledger, fake_clock):
+def test_retry_works_in_a_pause_that_has_skipped_runs(start, ledger, fake_clock):
+    ledger.raises = [4, 6]
+    start(ledger.job, period=60, on_error="done")
+    ledger.advance_to(2)
     job.pause()
-    ledger.raises = [6]
     for outcome in ("failed", "done"):
-        fake_clock.advance(2 * PERIOD)
+        fake_clock.advance(130)
         assert outcome_of(job.retry(), fake_clock) == outcome
     assert ledger.done == ITEMS
     assert reasons() == [Reason.PAUSED]
@@ -149,10 +151,10 @@ def test_plain_job_is_retried_after_a_pause_with_its_tick(start, fake_clock):
         calls.append((term.tick, term.takeover))
         assert len(calls) > 1
 
-    start(bill)
+    start(bill, period=60)
     fake_clock.advance(30)
     job.pause()
-    fake_clock.advance(2 * PERIOD)
+    fake_clock.advance(130)
     assert outcome_of(job.retry(), fake_clock) == "done"
     assert calls[1:] == [(calls[0][0], True)]
 
@@ -175,7 +177,7 @@ def test_no_pause_is_advised_while_a_run_is_being_retried(start, ledger, fake_cl
         job.retry()
 
 
-@pytest.mark.parametrize("options", [{"iteration_length": PERIOD}, {"schedule": "0 * * * *"}], ids=["slots", "ticks"])
+@pytest.mark.parametrize("options", [{"iteration_length": 120}, {"schedule": "*/2 * * * *"}], ids=["slots", "ticks"])
 def test_retry_is_void_once_the_next_run_is_due(ledger, fake_clock, options):
     ledger.raises = [4]
     worker = TokenWorker(group=NAME, on_error="done", **options)
@@ -183,12 +185,12 @@ def test_retry_is_void_once_the_next_run_is_due(ledger, fake_clock, options):
     is_eligible = True
     worker.start(ledger.job)
     while not job.history():
-        fake_clock.advance(60)
+        fake_clock.advance(5)
     is_eligible = False
     run = job.retry()
-    fake_clock.advance(PERIOD)
+    fake_clock.advance(130)
     is_eligible = True
-    fake_clock.advance(PERIOD / 2)
+    fake_clock.advance(40)
     assert (ledger.done, run.poll().outcome) == (ITEMS[:4] + ITEMS, "unknown")
 
 
@@ -232,10 +234,10 @@ def test_retry_that_cannot_find_its_position_repeats_nothing(failed, start, ledg
 
 @pytest.fixture
 def nightly(ledger, fake_clock):
-    """The tick of an hourly job that has given up at item 4."""
+    """The tick of a job that has given up at item 4."""
     ledger.raises = [4]
     jobs = Scheduler("shop", lease_ttl=4)
-    jobs.cron("2 * * * *", name="job", on_error="done")(ledger.job)
+    jobs.cron("*/2 * * * *", name="job", on_error="done")(ledger.job)
     jobs.start()
     fake_clock.advance(150)
     return job.history()[0].tick
@@ -246,7 +248,7 @@ def test_retry_is_refused_after_a_backfill_has_erased_the_position(nightly, ledg
     job.pause()
     ledger.raises = [8] * backfill_fails
     job.trigger(nightly - timedelta(days=1))
-    fake_clock.advance(PERIOD + 60)
+    fake_clock.advance(120)
     with pytest.raises(ElectionError, match=f"--tick {nightly:%Y-%m-%dT%H:%M}"):
         job.retry()
 
