@@ -1,4 +1,4 @@
-"""`term.last_success` continues from the records of every release, and what release 2.1 has left never makes it too late."""
+"""`term.last_success` continues from the records of every release, and is never too late after release 2.1."""
 
 import json
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import smtplib
+import sqlite3
 from datetime import timedelta
 from unittest.mock import Mock
 
@@ -41,10 +42,8 @@ def test_bad_address_holds_up_nobody():
     page = {"print": output, "__name__": "guide"}
     exec(MAILS, page)
     page["mail"](FakeTerm())
-    assert [call.args[0] for call in output.call_args_list[2:]] == [
-        "customer 2 has a bad address",
-        "mailing customer 3",
-    ]
+    lines = [call.args[0] for call in output.call_args_list]
+    assert lines[2:] == ["customer 2 has a bad address", "mailing customer 3"]
 
 
 def test_queue_gets_one_job_for_each_customer(tmp_path, monkeypatch):
@@ -54,4 +53,5 @@ def test_queue_gets_one_job_for_each_customer(tmp_path, monkeypatch):
     with contextlib.closing(page["queue"]):
         for _attempt in range(2):
             page["queue_reminders"](FakeTerm())
-        assert page["remind"].later(4).id == 4
+    with contextlib.closing(sqlite3.connect("jobs.db")) as database:
+        assert database.execute("SELECT count(*) FROM politics_jobs").fetchall() == [(3,)]
