@@ -6,7 +6,7 @@ from politics.health.status import JobKind, LeaseState, LeaseStatus
 from politics.health.verdict import Reason
 from politics.ops.status.folding import folded_label
 from politics.ops.status.incidents import rounded
-from politics.ops.status.row import NO_LEADER, Row
+from politics.ops.status.row import NO_LEADER, UNSUCCESSFUL, Row
 from politics.ops.status.summaries import detail_lines, process_lines, process_notes
 from politics.ops.status.wording import (
     handover_warning,
@@ -45,11 +45,14 @@ def row_json(row: Row) -> dict[str, Any]:
         "scheduler": row.scheduler or None,
         "processes": _processes_json(row),
         "stopped": row.stopped,
-        "trigger": {"backfill": iso_tick(lease.trigger.backfill)} if lease.trigger else None,
-        "canceled": lease.canceled,
+        "pending": _pending_label(lease),
         "lines": [*detail_lines(row, wide=False), *process_lines([row], wide=False)],
         "feed_error": row.feed_error,
         "progress": _progress_json(lease),
+        "item": row.stopped_at_item,
+        "position": stopped_position(lease),
+        "can_retry": _can_retry(row),
+        "is_being_retried": lease.failed_attempts > 0,
         "handover_warning": handover_warning(lease),
         "due": None if row.unused else rounded(lease.next_run),
         **_each_json(row),
@@ -82,6 +85,33 @@ def lease_state(row: Row) -> str:
     if row.lease.leader:
         return "led"
     return "handing over" if is_handing_over(row) or awaits_successor(row) else "free"
+
+
+def stopped_position(lease: LeaseStatus) -> str | None:
+    """Return how far the last run got, such as `30/100`, if it has stopped halfway. A new run would discard that."""
+    if lease.progress is None or lease.unfinished:
+        return None
+    return f"{lease.progress.done}/{lease.progress.total}"
+
+
+def _can_retry(row: Row) -> bool:
+    """Return whether to offer a retry. Without progress, that repeats a failed or canceled run from the top."""
+    lease = row.lease
+    has_run_coming = lease.unfinished or lease.trigger is not None
+    divides_its_runs = row.items is not None
+    has_failed = lease.has_runs and not row.reasons.isdisjoint(UNSUCCESSFUL) and not lease.hook_error
+    return lease.can_be_finished or (has_failed and not has_run_coming and not divides_its_runs)
+
+
+def _pending_label(lease: LeaseStatus) -> str:
+    """Return what an operator has ordered, if that has not happened yet."""
+    if lease.canceled and lease.unfinished:
+        return "cancel pending"
+    if lease.trigger is None:
+        return "retry held" if lease.has_held_retry else ""
+    if lease.trigger.is_retry:
+        return "retry requested"
+    return "trigger pending" if lease.trigger.backfill is None else "backfill pending"
 
 
 def _term_of_run(row: Row) -> str | None:

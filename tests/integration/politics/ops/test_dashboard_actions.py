@@ -198,6 +198,21 @@ def test_pending_retry_can_be_canceled_and_a_second_trigger_is_not_claimed(shop,
     assert "pending" in answers[1]
 
 
+def test_held_retry_of_a_job_without_progress_is_shown_and_can_be_hurried(shop, register, open_page):
+    page = open_page()
+    job = expanded(page, "shop/bill")
+    bill = Group("shop/bill", store=register)
+    bill.trigger()
+    expect(job.locator(".state")).to_have_text("retrying")
+    bill.pause()
+    expect(job.locator(".pending")).to_have_text("retry held")
+    assert "politics trigger" not in page.inner_text("body")
+    job.get_by_role("button", name="Retry", exact=True).click()
+    expect(page.locator("#question")).to_contain_text("from the top")
+    confirm(page)
+    expect(job.locator(".runs tr.failed")).to_have_count(2)
+
+
 def test_hand_over_is_refused_once_another_process_leads(make_stage, old_store, register, open_page):
     stage = make_stage(old_store, group=f"orders {os.getpid()}", lease_ttl=60.0)
     (leader,) = stage.start()

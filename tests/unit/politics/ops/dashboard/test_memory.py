@@ -197,7 +197,7 @@ def test_forget_ends_the_incident_of_a_lost_record(page: Page, fake_store: Any, 
     start_catalog(page)
 
 
-@pytest.mark.parametrize("action", ["pause", "resume", "run", "cancel", "resign"])
+@pytest.mark.parametrize("action", ["pause", "resume", "run", "retry", "cancel", "resign"])
 def test_action_in_an_outage_says_that_nothing_was_done(fake_store: Any, action: str) -> None:
     link = fake_store.link()
     link.cut = True
