@@ -41,3 +41,28 @@ def test_retry_and_rerun_continue_after_the_last_finished_item(stores: Stores, n
         until(lambda: group.status().leases[0].succeeded)
     assert done == ITEMS
     assert group.status().leases[0].progress is None
+
+
+@each_store(lambda _kind: True)
+def test_operator_finishes_a_failed_run_on_another_worker(stores: Stores, name: str) -> None:
+    done = []
+
+    def worker(bad_item: object) -> Scheduler:
+        jobs = Scheduler(name, store=stores.client(), announce=False)
+
+        @jobs.every("1d", at_start=True, on_error="done")
+        @resumable(lambda: ITEMS)
+        def bill(item, term):
+            assert item != bad_item
+            done.append((item, term.tick))
+
+        return jobs
+
+    free(stores.client(), f"{name}/bill")
+    group = Group(f"{name}/bill", store=stores.client())
+    with worker(bad_item=ITEMS[8]):
+        (failure,) = until(group.history)
+    assert failure.item.startswith("(8, ")
+    with worker(bad_item=None):
+        assert group.retry().wait(DEADLINE).ok
+    assert done == [(item, failure.tick) for item in ITEMS]

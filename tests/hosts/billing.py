@@ -36,8 +36,7 @@ class Bill(NamedTuple):
 
     customer: int
     host: str
-    resumes: int
-    """0 if an older release has written it."""
+    version: str
     fence: int
     at: float
 
@@ -72,7 +71,7 @@ class Shop:
 
     def bills(self, after: int = 0) -> list[Bill]:
         rows = self._query(
-            "SELECT customer_id, host, resumes, fence, at FROM shop_bill WHERE id > ? ORDER BY id", after
+            "SELECT customer_id, host, version, fence, at FROM shop_bill WHERE id > ? ORDER BY id", after
         )
         return [Bill(*row) for row in rows]
 

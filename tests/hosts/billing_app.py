@@ -1,7 +1,4 @@
-"""The Django application of `billing.py`. Its job bills every customer, and does not mark the finished ones.
-
-On a release without `resumable`, the job is a plain loop.
-"""
+"""The Django application of `billing.py`. Its job bills every customer, and does not mark the finished ones."""
 
 import os
 import sys
@@ -21,9 +18,7 @@ django.setup()
 from django.db import connection, models, transaction  # noqa: E402
 
 CUSTOMERS = 2000
-HAS_RESUMABLE = hasattr(politics, "resumable")
-ITEM_SECONDS = 0.005 if HAS_RESUMABLE else 0.02
-"""A plain loop goes on while the store is down, and must not reach the end of the table meanwhile."""
+ITEM_SECONDS = 0.005
 
 
 class Customer(models.Model):
@@ -36,7 +31,7 @@ class Customer(models.Model):
 class Bill(models.Model):
     customer = models.ForeignKey(Customer, models.CASCADE)
     host = models.TextField()
-    resumes = models.BooleanField(default=HAS_RESUMABLE)
+    version = models.TextField(default=politics.__version__)
     fence = models.BigIntegerField()
     at = models.FloatField()
 
@@ -56,12 +51,6 @@ def bill(customer_id, term):
         Bill.objects.create(customer_id=customer_id, host=os.environ["HOST"], fence=term.fence, at=time.time())
 
 
-def bill_all(term):
-    for customer_id in sorted(customer_ids()):
-        term.check()
-        bill(customer_id, term)
-
-
 def create_tables():
     with connection.cursor() as cursor:
         cursor.execute("PRAGMA journal_mode=WAL")
@@ -75,6 +64,6 @@ if sys.argv[1:] == ["create"]:
     create_tables()
 else:
     jobs = politics.Scheduler("shop", announce=False)
-    job = politics.resumable(customer_ids)(bill) if HAS_RESUMABLE else bill_all
+    job = politics.resumable(customer_ids)(bill)
     jobs.every("1d", name="bill", at_start=True, on_error=politics.Retry(retries=3, backoff=1))(job)
     jobs.run()

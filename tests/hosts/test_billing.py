@@ -34,19 +34,16 @@ def test_no_row_is_skipped_and_an_event_repeats_at_most_one(store, has_old_host)
         rows, events = json.loads(inside("tests.hosts.billing", folder, store, old_packages, seconds=LIMIT_SECONDS))
     bills = [Bill(*row) for row in rows]
     assert {bill.customer for bill in bills} == set(range(1, CUSTOMERS + 1))
-    assert all(bill.resumes for bill in bills) is not has_old_host
+    assert any(bill.version == PREVIOUS for bill in bills) is has_old_host
     assert len({bill.fence for bill in bills}) >= len(events)
 
-    position = None  # the last bill of a host that records its progress
+    position = None
     for index, bill in enumerate(bills):
-        if not bill.resumes:
-            continue
         event, _ = events[max(0, bisect.bisect_right(events, index, key=lambda event: event[1]) - 1)]
         if position and bill.fence != position.fence:
             print(f"{event}: {bill.host} repeats {position.customer - bill.customer + 1} of {position.host}'s rows")
         if position and bill.customer < position.customer:
             assert (event, store) == ("outage", "memcached"), f"{event} went back from {position} to {bill}"
-            if not has_old_host:  # an older standby remembers no progress
-                first = next(old for old in reversed(bills[:index]) if old.customer == bill.customer + 1)
-                assert position.at - first.at <= LeasePolicy(TokenWorker.lease_ttl).poll + LATE_POLL_SECONDS
+            first = next(old for old in reversed(bills[:index]) if old.customer == bill.customer + 1)
+            assert position.at - first.at <= LeasePolicy(TokenWorker.lease_ttl).poll + LATE_POLL_SECONDS
         position = bill

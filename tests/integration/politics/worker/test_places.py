@@ -39,7 +39,7 @@ async def raises_in_a_task():
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(asyncio.to_thread(parse, "{"))
 
-@job()
+@job(on_error="done")
 @resumable(lambda: ["1", "{"])
 def raises_in_an_item(text):
     parse(text)
@@ -110,6 +110,8 @@ def test_history_and_status_name_the_line(old_store, tmp_path, mode):
         for command in ("history", "status"):
             rows = json.loads(politics(command, "shop", "--json", "--store", old_store).out)
             assert {row["group"]: row.get("where") for row in rows} == expected
+            items = {row["group"]: row["item"] for row in rows if row.get("item")}
+            assert items == {"shop/raises_in_an_item": "{", "shop/slow_item": "1"}
             text = politics(command, "shop", "--store", old_store).out
             assert text.count("at invoices.py:") == len(expected)
             assert str(tmp_path / "invoices.py") not in text

@@ -35,7 +35,7 @@ def bill(customer, term):
     if customer == 1005 and happens("waiting"):
         term.lost.wait()
         return
-    if customer == 1008:
+    if customer == 1008 and not Path("fixed").exists():
         raise ConnectionError
     with open("ledger", "a") as ledger:
         print(customer, file=ledger)
@@ -46,7 +46,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize(("isolate", "gevent"), [("", ""), ("isolated", ""), ("isolated", "gevent")])
-def test_job_continues_after_an_error_and_a_deployment(tmp_path, monkeypatch, isolate, gevent):
+def test_job_continues_after_an_error_a_deployment_and_a_fix(tmp_path, monkeypatch, isolate, gevent):
     def status(*options):
         command = [sys.executable, "-m", "politics", "status", "shop/bill", "--store", "sqlite:///store.db", *options]
         return run(*command, cwd=tmp_path)
@@ -62,6 +62,11 @@ def test_job_continues_after_an_error_and_a_deployment(tmp_path, monkeypatch, is
         until(lambda: first.poll() is not None)
         apps.start("app.py")
         until(lambda: "no retries are left" in apps.read("log"))
-        until(lambda: "8 of 10 items done; a trigger" in status())
-        assert json.loads(status("--json"))[0]["progress"] == {"done": 8, "total": 10}
+        until(lambda: "to repair: politics retry shop/bill" in status() and "item 1008" in status())
+        (row,) = json.loads(status("--json"))
+        assert (row["progress"], row["item"]) == ({"done": 8, "total": 10}, "1008")
         assert apps.read("ledger").split() == [str(customer) for customer in range(1000, 1008)]
+
+        (tmp_path / "fixed").touch()
+        run(sys.executable, "-m", "politics", "retry", "shop/bill", "--store", "sqlite:///store.db", cwd=tmp_path)
+        assert apps.read("ledger").split() == [str(customer) for customer in range(1000, 1010)]
