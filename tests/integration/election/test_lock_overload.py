@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from election.register import BatchRegister
 from tests.support.processes import python, running
 from tests.support.programs.overloaded_holder import OVERLOAD_SECONDS, TICK_SECONDS
 from tests.support.registers import with_timeout
@@ -51,16 +52,17 @@ def test_rival_never_enters_and_no_tick_is_lost(new_server, round_trip_ms, calle
                 assert rival.result(timeout=3 * DEADLINE)[0] == 0
             entries = ledger.read_text().splitlines()
             blocks = [entry for entry in entries if not entry.startswith("tick")]
-            assert blocks == ["holder enters", "holder leaves", "rival enters"]
+            assert blocks == ["holder enters", "holder leaves", "rival enters"], holder.lines[:20]
             report = json.loads(holder.line("{"))
 
     during = entries[entries.index("holder enters") + 1 : entries.index("holder leaves")]
     ticks = [int(entry.split()[1]) for entry in during]
-    print(report, len(ticks), "ticks")
+    print(*holder.lines[:20], f"{len(ticks)} ticks", sep="\n")
     assert report["outcomes"].keys() == {"served"}
     assert len(ticks) >= OVERLOAD_SECONDS // TICK_SECONDS
     assert {later - earlier for earlier, later in itertools.pairwise(ticks)} == {TICK_SECONDS}
-    if callers == "tasks":
+    if callers == "tasks":  # on a nearby store, threads may start too slowly to form a backlog
+        assert report["most_waiting"] > BatchRegister.batch_size
         assert report["most_threads"] < MAX_THREADS_OF_TASKS
     else:
         assert report["most_threads"] < report["most_waiting"] + MAX_THREADS_OF_TASKS

@@ -99,6 +99,7 @@ async def measure_capacity(orders: Orders) -> float:
     started = time.monotonic()
     orders.add(BURST)
     await orders.finish()
+    orders.most_waiting = 0
     return BURST / (time.monotonic() - started)
 
 
