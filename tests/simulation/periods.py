@@ -1,33 +1,29 @@
 """Worlds whose job handles everything since `term.last_success`, and the breakages of that value's rules.
 
 The job fails at times, and returns early once `term.lost` is set. A ledger lists the ticks of the complete runs.
-Operators pause, trigger and backfill. In one world, records are lost and restored from backups, and some processes are
-of a release that does not know the value: they drop its key from the note, or keep a stale copy.
+Operators pause, trigger and backfill. In one world, records are lost and restored from backups.
 
 Additional invariants:
 
 - `term.last_success` is None or in the ledger, so no period is skipped.
 - It never moves back in one process.
-- With no data loss and no older release, it is at least the latest complete run whose end was recorded before a stop.
+- With no data loss, it is at least the latest complete run whose end was recorded before a stop.
 """
 
-import contextlib
-from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
-from unittest.mock import patch
 
 import politics
 from election import Event
-from politics.worker.cron import state, ticks
-from politics.worker.cron.state import COVERED, RAN, Tick, read_note
+from politics.worker.cron import ticks
+from politics.worker.cron.state import COVERED, RAN, Tick
 from politics.worker.history.runs import to_unix_ms
 from politics.worker.record.orders import TRIGGER
 from tests.simulation.backups import BackupWorld
 from tests.simulation.broken_ticks import tick_breakage
 from tests.simulation.threads import Process
 from tests.simulation.ticks import LOSSLESS_TICK_FAULTS, STEP_MS, ScheduledWorker, TickWorld, current_world
-from tests.simulation.world import Fault, InvariantViolation, Worker, decode_or_none
+from tests.simulation.world import Fault, InvariantViolation, decode_or_none
 
 PERIOD_FAULTS = (*LOSSLESS_TICK_FAULTS, "backfill", "backfill", "stop", "resign", "resign", "resume group")
 LOSSY_PERIOD_FAULTS = (*PERIOD_FAULTS, "restart", "flush", "evict", "restore", "restore", "kill")
@@ -50,7 +46,7 @@ class Sweeper(ScheduledWorker):
 
 
 class PeriodWorld(TickWorld):
-    """A world that loses no record, and whose processes all know the value."""
+    """A world that loses no record."""
 
     worker = Sweeper
 
@@ -100,59 +96,8 @@ class PeriodWorld(TickWorld):
             self.recorded_success = max(self.recorded_success, term.iteration)
 
 
-class MixedPeriodWorld(BackupWorld, PeriodWorld):
-    """A world that loses and restores records, and in which half of the processes are of an older release."""
-
-    def __init__(self, *args: Any, **more: Any) -> None:
-        self.older: set[Process] = set()
-        self.kept: dict[Process, dict[str, Any]] = {}
-        """For the older processes that keep the key: its copy from the note that they have last read."""
-        super().__init__(*args, **more)
-
-    def prepare(self, process: Process, worker: Worker) -> None:
-        super().prepare(process, worker)
-        release = self.tick_rng.choice(["current", "current", "drops", "keeps"])
-        if release != "current":
-            self.older.add(process)
-        if release == "keeps":
-            self.kept[process] = {}
-
-    @contextlib.contextmanager
-    def _patched(self) -> Iterator[None]:
-        write, cover = Tick.note, ticks.cover
-
-        def note_by_release(tick: Tick) -> dict[str, Any]:
-            note = write(tick)
-            if self.current_process() not in self.older:
-                return note
-            note.pop(COVERED, None)
-            return note | self.kept.get(self.current_process(), {})
-
-        def read_by_release(note: Mapping[str, Any]) -> Tick | None:
-            process = self.current_process()
-            if process in self.kept:
-                self.kept[process] = {key: value for key, value in note.items() if key == COVERED}
-            if process in self.older:
-                note = {key: value for key, value in note.items() if key != COVERED}
-            return read_note(note)
-
-        def cover_by_release(tick: Tick, *, was_stopped: bool) -> Tick:
-            return cover(tick, was_stopped=was_stopped and self.current_process() not in self.older)
-
-        with (
-            super()._patched(),
-            patch.object(Tick, "note", note_by_release),
-            patch.multiple(ticks, read_note=read_by_release, cover=cover_by_release),
-        ):
-            yield
-
-    def slot_started(self, term: politics.Term) -> None:
-        if self.current_process() not in self.older:
-            super().slot_started(term)
-
-    def returned(self, term: politics.Term, *, is_complete: bool) -> None:
-        """An older release's job does not use the value, so each of its returns counts."""
-        super().returned(term, is_complete=is_complete or self.current_process() in self.older)
+class LossyPeriodWorld(BackupWorld, PeriodWorld):
+    """A world that loses and restores records."""
 
     def landed(self, name: str, before: bytes | None, data: bytes) -> None:
         """A recorded success may be lost here, so it sets no lower bound."""
@@ -181,21 +126,13 @@ def without_the_key(tick: Tick) -> dict[str, Any]:
     return {key: value for key, value in _note(tick).items() if key != COVERED}
 
 
-def stopped_run_is_stored_as_a_tick(tick: Tick) -> dict[str, Any]:
-    return {key: value for key, value in _note(tick).items() if key != "backfill" or tick.backfill is not None}
-
-
 def trusts_the_later_record(known: Tick | None, seen: Tick | None, wall: int) -> Tick | None:
     return _merge(known and replace(known, covered=0) if seen else known, seen, wall)
 
 
-def guesses_from_the_start_time(tick: Tick) -> int:
-    return tick.succeeded
-
-
 SIMULATIONS = [
     ("periods since the last success", PERIOD_FAULTS, PeriodWorld),
-    ("periods with lost records and an older release", LOSSY_PERIOD_FAULTS, MixedPeriodWorld),
+    ("periods with lost records", LOSSY_PERIOD_FAULTS, LossyPeriodWorld),
 ]
 BROKEN_RULES = {
     (PeriodWorld, PERIOD_FAULTS): {
@@ -205,12 +142,8 @@ BROKEN_RULES = {
         "a backfill moves the last success back": (ticks, "cover", backfill_moves_it_back),
         "the last success is not stored": (Tick, "note", without_the_key),
     },
-    (MixedPeriodWorld, LOSSY_PERIOD_FAULTS): {
+    (LossyPeriodWorld, LOSSY_PERIOD_FAULTS): {
         "a record without the last success erases it": (ticks, "merge", trusts_the_later_record),
-        "a missing last success is guessed from a start time": (state, "_implied_success", guesses_from_the_start_time),
-    },
-    (MixedPeriodWorld, ("stop", "resign")): {
-        "an older release turns a stopped run into a success": (Tick, "note", stopped_run_is_stored_as_a_tick),
     },
 }
 CAUGHT = tuple(

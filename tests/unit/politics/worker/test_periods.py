@@ -240,11 +240,20 @@ def test_tick_from_a_fast_clock_is_dropped_with_its_success():
 
 @pytest.mark.parametrize("covered", [0, 1000, 2000])
 @pytest.mark.parametrize("tick", [Tick(2000, RAN), Tick(2000, RUNNING), Tick(2001, RAN, backfill=2000)], ids=str)
-def test_note_keeps_it_and_is_never_later_without_the_key(tick, covered):
+def test_note_keeps_it(tick, covered):
     note = replace(tick, covered=covered).note()
     assert (read_note(note), read_note(note).covered) == (tick, covered)
-    note.pop(COVERED, None)
-    assert read_note(note).covered <= covered
+    assert note.get("backfill") == tick.backfill
+
+
+def test_stopped_run_of_release_2_2_is_no_success_and_no_backfill():
+    tick = read_note({"tick": 2000, "work": RAN, "backfill": 2000, COVERED: 1000})
+    assert (tick, tick.covered) == (Tick(2000, RAN), 1000)
+
+
+@pytest.mark.parametrize(("work", "covered"), [(RAN, 2000), (FAILED, 0)])
+def test_note_without_the_key_implies_only_its_own_success(work, covered):
+    assert read_note({"tick": 2000, "work": work, "ok_ms": 1500}).covered == covered
 
 
 @pytest.mark.parametrize("value", ["1000", -1, 10**20, None, True])
