@@ -122,7 +122,7 @@ class Shop:
         self._politics(*shlex.split(advice[1]), "--wait", "0")
 
     def _press_retry(self) -> None:
-        settings = {"POLITICS_STORE": self._direct_url, "POLITICS_DASHBOARD_TOKEN": TOKEN}
+        settings = {"POLITICS_STORE": self._direct_url, "POLITICS_TOKEN": TOKEN}
         with dashboard("--port", 0, **settings) as (_, url), chromium() as browser:
             page = browser.new_page()
             page.goto(url)
