@@ -71,7 +71,7 @@ def begin(lock: NamedLock, term: LeaseTerm, caller: FrameType) -> None:
     block = Block(lock, term, threading.get_ident(), _suspendable_frame(caller), _is_exit_stack(caller))
     _open_blocks[term] = block
     with _mutex.get():
-        for name in (lock.name, term.name):
+        for name in {lock.name, term.name}:
             _by_name.setdefault(name, {})[term] = block
     if not _is_called_by_a_pool(caller):  # the pool's next job would seem to be inside this block
         _innermost.set(_nested(term, _open_nesting()))
@@ -81,7 +81,7 @@ def end(term: LeaseTerm) -> None:
     """Unregister the block of `term`."""
     if block := _open_blocks.get(term):
         with _mutex.get():
-            for name in (block.lock.name, term.name):
+            for name in {block.lock.name, term.name}:
                 namesakes = _by_name.get(name)
                 if namesakes is not None:
                     namesakes.pop(term, None)
@@ -132,11 +132,16 @@ def find_exiting_term(lock: NamedLock, caller: FrameType) -> LeaseTerm | None:
     3. Otherwise the block was entered in another thread. If the lock has only one block, that is it. If it has several,
        choose one that has lost its lease, because releasing that is harmless.
     """
+    namesakes = _by_name.get(lock.name, {})
+    if len(namesakes) == 1:  # most locks have one block, which needs no look at the caller
+        match list(namesakes.values()):
+            case [only] if only.lock is lock:
+                return only.term
     generator = _suspendable_frame(caller)
     innermost = _innermost.get()
     nearest = innermost and _open_blocks.get(innermost.term)
     if nearest and nearest == Block(lock, nearest.term, threading.get_ident(), generator, _is_exit_stack(caller)):
-        return nearest.term  # the usual case, which steps 1 and 2 would find only among all of a semaphore's holders
+        return nearest.term  # steps 1 and 2 would find it only among all of a semaphore's holders
     blocks = [block for block in blocks_named(lock.name) if block.lock is lock]
     if len(blocks) == 1:
         return blocks[0].term
