@@ -5,8 +5,9 @@ import json
 import pytest
 
 from politics import Group, Scheduler, TokenWorker, resumable
+from politics.ops.forget_notices import read_notices
 from tests.released import PREVIOUS, run_released
-from tests.support.samples import fill
+from tests.support.samples import fill, load_sample
 
 JOB = """
 def start(kind, function):
@@ -85,3 +86,22 @@ def test_previous_release_leaves_the_order_to_ours(fake_store, fake_clock, tmp_p
     start(kind, done.append)
     fake_clock.advance(30)
     assert done == [3, 4, 5]
+
+
+@pytest.mark.parametrize("kind", ["slots", "ticks"])
+def test_stored_order_continues_a_retry_that_has_failed(fake_store, fake_clock, kind):
+    fake_clock.advance(110)
+    register = load_sample(fake_store, "2.3.0", "retries")
+    runs = [(run.item, run._is_retry) for run in Group(f"shop/{kind}").history()]
+    assert runs == [("4", True), ("4", True), ("2", False), ("2", False), ("1", False)]
+    assert [*read_notices(register, ["mailer", "shop"])] == ["mailer"]
+    done = []
+    job = resumable(lambda: range(6))(done.append)
+    if kind == "slots":
+        TokenWorker(group="shop/slots", iteration_length=3600).start(job)
+    else:
+        jobs = Scheduler("shop")
+        jobs.cron("1 0 * * *", name="ticks")(job)
+        jobs.start()
+    fake_clock.advance(30)
+    assert done == [4, 5]
