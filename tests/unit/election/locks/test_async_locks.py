@@ -1,7 +1,9 @@
 """`async with` for locks, semaphores and read-write locks."""
 
 import asyncio
+import gc
 import threading
+import weakref
 
 import pytest
 
@@ -138,6 +140,26 @@ def test_repeated_cancellation_during_a_write_leaves_the_lock_free(during):
     with lock as earlier:
         pass
     asyncio.run(main())
+
+
+def test_finished_task_is_freed_without_the_garbage_collector(store: str) -> None:
+    """Only then does asyncio report a task's unretrieved exception promptly."""
+
+    async def use() -> None:
+        async with Lock("a", store=store):
+            pass
+
+    async def main() -> weakref.ref[asyncio.Task[None]]:
+        task = asyncio.create_task(use())
+        await task
+        return weakref.ref(task)
+
+    gc.disable()
+    try:
+        reference = asyncio.run(main())
+        until(lambda: reference() is None)
+    finally:
+        gc.enable()
 
 
 def test_nested_block_raises_instead_of_deadlocking(store):
