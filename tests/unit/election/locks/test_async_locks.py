@@ -162,6 +162,26 @@ def test_finished_task_is_freed_without_the_garbage_collector(store: str) -> Non
         gc.enable()
 
 
+@pytest.mark.parametrize("is_free", [True, False])
+def test_cancellation_that_is_taken_back_still_ends_the_wait(store: str, is_free: bool) -> None:
+    async def use() -> None:
+        async with Lock("a", store=store):
+            pytest.fail("the cancellation has released the lock")
+
+    async def main() -> None:
+        task = asyncio.create_task(use())
+        await asyncio.sleep(0)
+        until(Lock("a", store=store).locked)
+        task.cancel()
+        task.uncancel()
+        await asyncio.wait([task])
+        assert task.cancelled()
+
+    with Lock("another" if is_free else "a", store=store).acquire():
+        asyncio.run(main())
+    assert not Lock("a", store=store).locked()
+
+
 def test_nested_block_raises_instead_of_deadlocking(store):
     @exclusive("a", store=store)
     async def report(nested):
