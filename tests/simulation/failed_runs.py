@@ -76,6 +76,7 @@ def perform(_worker: Worker, key: int, term: Term) -> None:
     item = world.item_started(key, term)
     Event().wait(world.rng.uniform(0, 0.15))
     if world.item_fails(item):
+        world.item_failed()
         raise ValueError("the item failed")
     if not term.lost.is_set():
         world.item_finished(item)
@@ -152,6 +153,7 @@ class BatchLedger:
         super().__init__(*args, workers=3)
         for store in self.stores:
             store.landed = self.landed
+        self.on_error = self.rng.choice([None, "done", "retry", *[Retry(RETRIES, backoff=0.2)] * 3])
         self.command_weights = [self.rng.choice([1, 3, 9]), *(self.rng.choice([0, 1, 2]) for _ in COMMANDS[1:])]
         """Each seed has its own operator. One who always retries at once would never find a run after a skip."""
         self.after(2.0, self.operate)
@@ -161,7 +163,7 @@ class BatchLedger:
     def prepare(self, process: Process, worker: Worker) -> None:
         super().prepare(process, worker)
         if worker.on_failover == "rerun":
-            worker.on_error = self.rng.choice([None, "done", "retry", *[Retry(RETRIES, backoff=0.2)] * 3])
+            worker.on_error = self.on_error
         if self.rng.random() < self.share_of_release_2_2:
             self.older.add(process)
             self.older_holders.add(worker._politics.candidate.id)
@@ -200,9 +202,11 @@ class BatchLedger:
     def operate(self) -> None:
         """Send a random command, and schedule the next."""
         self.after(self.rng.expovariate(3.0), self.operate)
+        self.try_command(*self.rng.choices(COMMANDS, self.command_weights))
+
+    def try_command(self, command: str) -> None:
         if "job" in self.store.cells:
             with self.as_process(self.processes[0]), contextlib.suppress(CommandRejected):
-                [command] = self.rng.choices(COMMANDS, self.command_weights)
                 self.send(command, DirectRegister(self.store))
 
     def send(self, command: str, register: DirectRegister) -> None:
@@ -278,9 +282,9 @@ class BatchLedger:
         elif batch is not self.last_batch(named):
             self.fail(f"run {run_id} retries {named}, which another run has overtaken")
         self.runs.append(Run(run_id, batch, order, is_retry=True))
-        if self.rng.random() < 0.2:  # before it has renamed the progress
-            self.seen["retries that crash at once"] += 1
-            self.after(0.0, self.inject, Fault(self.now, "kill", self.index_of_holder(), TTL))
+        if self.rng.random() < 0.3:
+            delay = self.rng.choice([0.0, 0.03])  # before it has renamed the progress, or during its first item
+            self.after(delay, self.inject, Fault(self.now, "kill", self.index_of_holder(), TTL))
 
     def index_of_holder(self) -> int:
         """Return the index of the worker that has written the record. It may not know yet that it leads."""
@@ -345,6 +349,10 @@ class BatchLedger:
     def item_fails(self, item: int) -> bool:
         broken, until = self.broken_item
         return (item == broken and self.now < until) or self.rng.random() < FAILURE_RATE
+
+    def item_failed(self) -> None:
+        if self.rng.random() < 0.2:
+            self.after(0.03, self.try_command, "retry")  # while an automatic retry is pending
 
     def item_finished(self, item: int) -> None:
         current = self.attempts[self.current_process()]
