@@ -19,8 +19,8 @@ from tests.simulation.failed_runs import (
     KEY_FAULTS,
     FailedSlotWorld,
     FailedTickWorld,
-    MixedFailedSlotWorld,
     MixedFailedTickWorld,
+    UpgradeWorld,
 )
 
 _start, _find_start, _tick_to_continue = ItemAttempt.start, ItemLoop._find_start, politics.ops.retry._tick_to_continue
@@ -68,7 +68,7 @@ BROKEN_RULES = {
         "a due slot takes over the progress": (politics.worker.agenda, "next_turn", due_slot_continues),
         "a slot forgets the run that it continues": (slots, "continues_note", lambda _run: {}),
     },
-    (MixedFailedSlotWorld, CRASH_FAULTS): {
+    (UpgradeWorld, ("bug",)): {
         "a success does not void the order": (politics.worker.agenda, "triggers_after", ignores_a_success),
     },
     (FailedSlotWorld, KEY_FAULTS): {

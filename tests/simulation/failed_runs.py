@@ -419,6 +419,20 @@ class MixedFailedTickWorld(FailedTickWorld):
     share_of_release_2_2 = 0.4
 
 
+class UpgradeWorld(FailedSlotWorld):
+    """All workers are of release 2.2, until a run succeeds although an operator has asked to retry it."""
+
+    share_of_release_2_2 = 1.0
+
+    def run_succeeded(self) -> None:
+        super().run_succeeded()
+        order = self.record().orders.get(TRIGGER)
+        if continued_run(order) == self.attempts[self.current_process()].run.id:
+            self.share_of_release_2_2 = 0.0
+            self.older.clear()
+            self.older_holders.clear()
+
+
 def note_of_release_2_2(note_of: Callable[[Tick], dict[str, Any]], tick: Tick) -> dict[str, Any]:
     return note_of(replace(tick, continues=0, broken=0 if tick.skipped else tick.broken))
 
