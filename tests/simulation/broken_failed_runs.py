@@ -19,6 +19,7 @@ from tests.simulation.failed_runs import (
     KEY_FAULTS,
     FailedSlotWorld,
     FailedTickWorld,
+    FlakySlotWorld,
     MixedFailedTickWorld,
     UpgradeWorld,
 )
@@ -71,7 +72,7 @@ BROKEN_RULES = {
     (UpgradeWorld, ("bug",)): {
         "a success does not void the order": (politics.worker.agenda, "triggers_after", ignores_a_success),
     },
-    (FailedSlotWorld, KEY_FAULTS): {
+    (FlakySlotWorld, KEY_FAULTS): {
         "repeated items overcome errors": (ItemLoop, "_find_start", repeats_overcome_errors),
         "a retry that cannot find its key starts over": (ItemAttempt, "_restart_command", lambda _items: ""),
     },

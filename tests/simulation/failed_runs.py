@@ -55,7 +55,6 @@ ITEMS = range(5)
 RETRIES = 2
 KEY_VERSIONS = 10_000
 """An item's key is its index times this, plus a version that changes all keys at once."""
-FAILURE_RATE = 0.08
 DECISION = "decision"
 """The world's own key in a new slot's note, which says what the leader had read. Slot numbers alone are ambiguous."""
 
@@ -136,6 +135,8 @@ class BatchLedger:
     """Runs the operator, and judges each run and item as it starts."""
 
     share_of_release_2_2 = 0.0
+    failure_rate = 0.08
+    policies = (None, "done", "retry", *[Retry(RETRIES, backoff=0.2)] * 3)
 
     def __init__(self, *args: Any) -> None:
         self.runs = list[Run]()
@@ -153,7 +154,7 @@ class BatchLedger:
         super().__init__(*args, workers=3)
         for store in self.stores:
             store.landed = self.landed
-        self.on_error = self.rng.choice([None, "done", "retry", *[Retry(RETRIES, backoff=0.2)] * 3])
+        self.on_error = self.rng.choice(self.policies)
         self.command_weights = [self.rng.choice([1, 3, 9]), *(self.rng.choice([0, 1, 2]) for _ in COMMANDS[1:])]
         """Each seed has its own operator. One who always retries at once would never find a run after a skip."""
         self.after(2.0, self.operate)
@@ -232,6 +233,7 @@ class BatchLedger:
         if order != before:
             named = continued_run(order)
             self.asked_for[self.name_of(order)] = named, self.last_batch(named)
+            self.seen["orders that release 2.2 ignores"] += self.record().holder in self.older_holders
 
     def record(self) -> Record:
         return decode_or_none(self.store.cells["job"][0])
@@ -341,18 +343,19 @@ class BatchLedger:
         if item and run.is_retry and not current.has_items:
             self.seen["retries that continue"] += 1
             self.seen["retries that continue after a loss"] += has_lost_data
-            self.seen["retries that release 2.2 continues"] += self.current_process() in self.older
         current.has_items = True
         batch.last_started, batch.key_version = item, key_version
         return item
 
     def item_fails(self, item: int) -> bool:
         broken, until = self.broken_item
-        return (item == broken and self.now < until) or self.rng.random() < FAILURE_RATE
+        return (item == broken and self.now < until) or self.rng.random() < self.failure_rate
 
     def item_failed(self) -> None:
         if self.rng.random() < 0.2:
             self.after(0.03, self.try_command, "retry")  # while an automatic retry is pending
+        elif self.store.losses and self.rng.random() < 0.3:  # only in a world that loses records anyway
+            self.after(0.03, self.inject, Fault(self.now, "flush", 0, 0.0))
 
     def item_finished(self, item: int) -> None:
         current = self.attempts[self.current_process()]
@@ -411,6 +414,13 @@ class FailedTickWorld(BatchLedger, BackupWorld, TickWorld):
             self.add_run(tick.at, tick.term_tick, order)
 
 
+class FlakySlotWorld(FailedSlotWorld):
+    """Items fail so often, and are retried so soon, that a run has many attempts."""
+
+    failure_rate = 0.3
+    policies = (Retry(RETRIES, backoff=0.02),)
+
+
 class MixedFailedSlotWorld(FailedSlotWorld):
     share_of_release_2_2 = 0.4
 
@@ -456,7 +466,7 @@ SIMULATIONS = [
     ("failed slots that operators retry", CRASH_FAULTS, FailedSlotWorld),
     ("failed slots with release 2.2", CRASH_FAULTS, MixedFailedSlotWorld),
     ("failed slots with lost records and release 2.2", LOSSY_FAULTS, MixedFailedSlotWorld),
-    ("failed slots whose keys change", KEY_FAULTS, FailedSlotWorld),
+    ("failed slots whose keys change", KEY_FAULTS, FlakySlotWorld),
     ("failed ticks that operators retry", CRASH_FAULTS, FailedTickWorld),
     ("failed ticks with release 2.2", CRASH_FAULTS, MixedFailedTickWorld),
     ("failed ticks with lost records and release 2.2", LOSSY_FAULTS, MixedFailedTickWorld),

@@ -21,4 +21,4 @@ def test_retry_does_the_rest_of_its_run(name, kinds, make) -> None:
     elif kinds is LOSSY_FAULTS:
         reach("retries that continue after a loss")
     elif make.share_of_release_2_2:
-        reach("retries that release 2.2 continues")
+        reach("orders that release 2.2 ignores")
