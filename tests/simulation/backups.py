@@ -42,6 +42,12 @@ class BackupWorld(World):
         self.after(fault.seconds, self.restore)
         return None
 
+    def lose_cells(self, fault: Fault) -> None:
+        """Keep the version counter in a restart, because no store reuses a version within a generation (A1)."""
+        versions = self.store.cas
+        super().lose_cells(fault)
+        self.store.cas = versions
+
     def restore(self) -> None:
         """Restore a random backup. The latest is twice as likely as the others."""
         self.expect_no_loss()
