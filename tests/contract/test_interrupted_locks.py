@@ -7,6 +7,7 @@ import inspect
 import itertools
 import signal
 import sys
+import threading
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ import uvloop
 
 import election
 from election import Lock, ReadWriteLock, Semaphore
+from election.locks import async_blocks, with_blocks
 from tests.support.alarms import Alarm
 from tests.support.registers import client, with_timeout
 from tests.support.servers.redis import RedisServer
@@ -39,6 +41,16 @@ def store():
         until(lambda: register.remembers(1.1 * TTL))
         Lock("second", store=register, ttl=TTL).acquire().resign()
         yield register
+        close_open_blocks()
+
+
+def close_open_blocks() -> None:
+    """An exception just before a block's exit leaves it open, and later tests would find its term and its thread."""
+    for term in list(async_blocks.open_blocks):
+        async_blocks.close_block(term)
+    for term in list(with_blocks._open_blocks):
+        with_blocks.end(term)
+        term.resign()
 
 
 def runs_handlers_on_entry(frame):
@@ -132,3 +144,5 @@ def test_exception_reaches_a_task_or_its_loop_and_later_locks_work(store, run, k
         except SystemExit as exc:
             seen.append(exc)
         assert interrupter.place is None or any(isinstance(each, error) for each in seen), interrupter.place
+    close_open_blocks()
+    until(lambda: not any(thread.name.startswith("election-lock-order-") for thread in threading.enumerate()))
