@@ -106,5 +106,6 @@ def _nothing_to_retry(group: str, where: str) -> CommandRejected:
     history = suggest("history", group, where=where)
     trigger = suggest("trigger", group, where=where)
     return CommandRejected(
-        f"The record of {group!r} shows no failed run: see `{history}`. To start a new run, use `{trigger}`"
+        f"There is nothing to retry, because the record of {group!r} shows no failed run. See `{history}`. "
+        f"Only if all its work should be done again, run `{trigger}`"
     )

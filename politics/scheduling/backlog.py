@@ -1,4 +1,4 @@
-"""`Backlog`: the order of the jobs that wait for a thread."""
+"""`JobBacklog`: the order of the jobs that wait for a thread."""
 
 from collections.abc import Iterable, Sequence
 
@@ -6,7 +6,7 @@ from politics.scheduling.job_watch import JobWatch
 from politics.scheduling.round_choice import JobRound, choose_round
 
 
-class Backlog:
+class JobBacklog:
     """The jobs of one store that wait only for a thread, the most urgent first.
 
     Without it, each job that ends would make the scheduler scan and sort all the others. It is only a cache of their

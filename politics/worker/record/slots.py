@@ -217,7 +217,7 @@ def next_turn(
         lost: the result of `may_be_lost`. The current slot then counts as interrupted. If no slot is known, it runs
             regardless of `rerun`, or a group might never run its first slot.
         crashed: the result of `implies_crash`. It counts against an interrupted slot.
-        paused: an interrupted or failed slot does not run again.
+        paused: an interrupted or failed slot does not run again, unless it is an operator's retry.
         triggered: an operator has requested a run after `known`. It is an extra slot that ends when `known` would have.
         continues: the slot that this trigger retries, or 0. A slot that is due anyway is no retry, and does all items.
         canceled: an operator has canceled `known`, so it is neither rerun nor retried.
@@ -227,12 +227,13 @@ def next_turn(
     last = known
     if canceled:
         last = replace(last, attempts=last.attempts.with_retry(0))
+    is_held = paused and not last.is_retry
 
     # 1. Rerun an interrupted slot, or give it up.
     given_up: tuple[int, ...] = ()
     failed = None
     if not last.done:
-        may_rerun = rerun and not paused and not canceled
+        may_rerun = rerun and not is_held and not canceled
         interrupted = _count_interruption(last, crashed=crashed, canceled=canceled, rerun=may_rerun)
         if interrupted.attempts.exhausted:
             failed = interrupted
@@ -244,7 +245,7 @@ def next_turn(
 
     # 2. Until the slot ends, only its retry or a trigger can run.
     if now < last.ends and not triggered:
-        return replace(_retry_if_due(last, now, paused=paused), given_up=given_up, failed=failed)
+        return replace(_retry_if_due(last, now, paused=is_held), given_up=given_up, failed=failed)
 
     # 3. Start the current slot, unless a lost leader may have started it and it must not run twice.
     slot, skipped = _current_slot(last, length, now)

@@ -9,7 +9,7 @@ import pytest
 from tests.support.processes import ROOT, run
 
 RULES = ROOT / "deploy/alerts.yaml"
-NAMED_COMMAND = re.compile(r"`politics \w+ (?!--)([^`]*)`")
+NAMED_COMMAND = re.compile(r"`politics \w+ (?:--check )?(?!--)([^`]*)`")
 
 
 def summaries(folder, group):

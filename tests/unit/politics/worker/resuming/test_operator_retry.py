@@ -144,6 +144,20 @@ def test_retry_works_in_a_pause_that_has_skipped_runs(start, ledger, fake_clock)
     assert reasons() == [Reason.PAUSED]
 
 
+@pytest.mark.parametrize("on_error", [None, "retry"])
+def test_retry_survives_errors_and_a_deployment_during_the_pause(failed, start, ledger, fake_clock, on_error):
+    job.pause()
+    failed.stop()
+    ledger.raises = [5, 8]
+    worker = start(ledger.job, on_error=on_error)
+    run = job.retry()
+    ledger.advance_to(6)
+    worker.stop()
+    start(ledger.job, on_error=on_error)
+    assert outcome_of(run, fake_clock) == "done"
+    assert (ledger.done, reasons()) == (ITEMS, [Reason.PAUSED])
+
+
 def test_plain_job_is_retried_after_a_pause_with_its_tick(start, fake_clock):
     calls = []
 
