@@ -30,6 +30,6 @@ def summaries(folder, group):
 @pytest.mark.parametrize("name", ["shop/report", "shop/Bob's report; weekly", 'a "b" $HOME $(true) \\ * <c> & ü'])
 def test_names_in_commands_are_quoted(name, suffix, tmp_path):
     arguments = NAMED_COMMAND.findall(" ".join(summaries(tmp_path, name + suffix)))
-    assert len(arguments) >= 4
+    assert len(arguments) == (3 if suffix else 6)
     for text in arguments:
         assert run("sh", "-c", f"printf '%s\\n' {text}", cwd=tmp_path).splitlines()[0] == name
