@@ -2,10 +2,14 @@
 
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from election import FenceGuard, Lock
+from election import FenceGuard, LeasePolicy, Lock
+from election.cell import LeaseCell
+from election.locks.claims import ClaimAttempt
+from election.rules import View
 from election.tokens import elected_ms
 from politics import Term, TokenWorker, run_history
 from politics.testing import Rehearsal
@@ -55,3 +59,12 @@ def test_history_dates_a_crashed_run_in_simulated_time(two_workers, fake_clock) 
 )
 def test_token_tells_when_its_term_began(fence: int, expected: int) -> None:
     assert elected_ms(fence, written_ms=1_900_000_000_000) == expected
+
+
+def test_claim_that_has_waited_in_a_backlog_keeps_a_simulated_token(fake_clock, fake_store) -> None:
+    register = fake_store.link()
+    version = register.swap("other", b"-", None)
+    claim = ClaimAttempt(LeaseCell(register, "stock"), LeasePolicy(10), Mock(), fake_clock, View(), version)
+    first = claim.request.record.fence
+    fake_clock.advance(8)
+    assert claim.fresh_request().record.fence == first + 8000
