@@ -11,6 +11,7 @@ import collections
 import itertools
 import json
 import os
+import queue
 import sys
 import threading
 import time
@@ -24,7 +25,9 @@ OVERLOAD_SECONDS = 2.5 * STEADY_TTL
 TICK_SECONDS = 3
 BURST = 1000
 """How many callers measure the capacity."""
-MAX_WAITING = {"tasks": 50_000, "threads": 8000}
+THREADS = 3000
+"""They start in advance. Starting one for each caller would be slower than the store, so no backlog would form."""
+MAX_WAITING = {"tasks": 50_000, "threads": THREADS}
 """Arrivals pause at this backlog, which protects the host."""
 
 
@@ -39,6 +42,10 @@ class Orders:
         self.outcomes = collections.deque[str]()
         self.most_waiting = 0
         self.most_threads = 0
+        self._arrivals = queue.SimpleQueue[None]()
+        if mode == "threads":
+            for _ in range(THREADS):
+                threading.Thread(target=self._serve, daemon=True).start()
 
     @property
     def waiting(self) -> int:
@@ -46,6 +53,11 @@ class Orders:
 
     def _new_lock(self) -> Lock:
         return Lock(f"order-{next(self._numbers)}", store=store, ttl=STEADY_TTL, timeout=1)
+
+    def _serve(self) -> None:
+        while True:
+            self._arrivals.get()
+            self._in_thread()
 
     def _in_thread(self) -> None:
         try:
@@ -67,7 +79,7 @@ class Orders:
         for _ in range(min(count, MAX_WAITING[self._mode] - self.waiting)):
             self.arrived += 1
             if self._mode == "threads":
-                threading.Thread(target=self._in_thread, daemon=True).start()
+                self._arrivals.put(None)
             else:
                 task = asyncio.create_task(self._in_task())
                 self._tasks.add(task)
