@@ -50,7 +50,12 @@ _open_blocks: dict[LeaseTerm, Block] = {}
 
 _by_name: dict[str, dict[LeaseTerm, Block]] = {}
 """The same blocks, by the name of their lock and of their lease. The two differ for a semaphore."""
-_mutex = ProcessLocal(threading.RLock)  # reentrant, because a signal handler or a finalizer may use a lock too
+_MUTEX_COUNT = 251
+_mutexes = ProcessLocal(lambda: [threading.RLock() for _ in range(_MUTEX_COUNT)])
+"""They guard `_by_name`, by the hash of the name. At a single one, thousands of holders could queue.
+
+They are reentrant, because a signal handler or a finalizer may use a lock too.
+"""
 
 
 class _Nesting(NamedTuple):
@@ -70,8 +75,8 @@ def begin(lock: NamedLock, term: LeaseTerm, caller: FrameType) -> None:
     """Register a block that `caller` has entered."""
     block = Block(lock, term, threading.get_ident(), _suspendable_frame(caller), _is_exit_stack(caller))
     _open_blocks[term] = block
-    with _mutex.get():
-        for name in {lock.name, term.name}:
+    for name in {lock.name, term.name}:
+        with _mutexes.get()[hash(name) % _MUTEX_COUNT]:
             _by_name.setdefault(name, {})[term] = block
     if not _is_called_by_a_pool(caller):  # the pool's next job would seem to be inside this block
         _innermost.set(_nested(term, _open_nesting()))
@@ -80,8 +85,8 @@ def begin(lock: NamedLock, term: LeaseTerm, caller: FrameType) -> None:
 def end(term: LeaseTerm) -> None:
     """Unregister the block of `term`."""
     if block := _open_blocks.get(term):
-        with _mutex.get():
-            for name in {block.lock.name, term.name}:
+        for name in {block.lock.name, term.name}:
+            with _mutexes.get()[hash(name) % _MUTEX_COUNT]:
                 namesakes = _by_name.get(name)
                 if namesakes is not None:
                     namesakes.pop(term, None)
