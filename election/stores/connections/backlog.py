@@ -15,7 +15,7 @@ from collections import OrderedDict
 from collections.abc import Iterator
 
 from election.request_queue import CHECK_INTERVAL_SECONDS
-from election.stores.connections.batches import Kind, QueuedRequest, RequestBatch
+from election.stores.connections.batches import UNSENT, BlockedCaller, Kind, QueuedRequest, RequestBatch
 
 MIN_ADMITTED = 16
 """How many new requests join even a full queue with each batch, so that other requests cannot starve the locks."""
@@ -68,6 +68,13 @@ class Backlog:
         self._new.pop(request, None)
         self._queued.pop(request, None)
         return is_ours
+
+    def wake_overdue(self) -> None:
+        """Return each overdue request of a blocked thread to that thread. Any thread may call this."""
+        now = time.monotonic()
+        for request in [*self._new, *self._queued]:
+            if request.deadline <= now and isinstance(request.on_done, BlockedCaller) and self.take(request):
+                request.on_done(UNSENT)
 
     def admit(self, *, are_renewals_behind: bool) -> None:
         """Move the oldest new work to the queue, as far as that has room."""
