@@ -8,7 +8,7 @@ import pytest
 
 from election.register import BatchRegister
 from tests.support.processes import python, running
-from tests.support.programs.overloaded_holder import OVERLOAD_SECONDS, TICK_SECONDS
+from tests.support.programs.overloaded_holder import OVERLOAD_SECONDS, THREADS, TICK_SECONDS
 from tests.support.registers import with_timeout
 from tests.support.servers.distant_link import distant_link
 from tests.support.servers.memcached import Memcached
@@ -61,8 +61,6 @@ def test_rival_never_enters_and_no_tick_is_lost(new_server, round_trip_ms, calle
     assert report["outcomes"].keys() == {"served"}
     assert len(ticks) >= OVERLOAD_SECONDS // TICK_SECONDS
     assert {later - earlier for earlier, later in itertools.pairwise(ticks)} == {TICK_SECONDS}
-    if callers == "tasks":  # on a nearby store, threads may start too slowly to form a backlog
-        assert report["most_waiting"] > BatchRegister.batch_size
-        assert report["most_threads"] < MAX_THREADS_OF_TASKS
-    else:
-        assert report["most_threads"] < report["most_waiting"] + MAX_THREADS_OF_TASKS
+    assert report["most_waiting"] > BatchRegister.batch_size
+    callers_threads = THREADS if callers == "threads" else 0
+    assert report["most_threads"] < callers_threads + MAX_THREADS_OF_TASKS
