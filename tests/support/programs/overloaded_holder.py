@@ -43,6 +43,8 @@ class Orders:
         self.most_waiting = 0
         self.most_threads = 0
         self._arrivals = queue.SimpleQueue[None]()
+        self._waking = collections.deque[None]()
+        """An item for each thread that has been woken, and has not run yet."""
         if mode == "threads":
             for _ in range(THREADS):
                 threading.Thread(target=self._serve, daemon=True).start()
@@ -57,6 +59,7 @@ class Orders:
     def _serve(self) -> None:
         while True:
             self._arrivals.get()
+            self._waking.pop()
             self._in_thread()
 
     def _in_thread(self) -> None:
@@ -75,10 +78,16 @@ class Orders:
         except (Exception, LeadershipLost) as error:  # noqa: BLE001 - the test reports it
             self.outcomes.append(type(error).__name__)
 
+    @property
+    def is_waking(self) -> bool:
+        """Whether the last burst is still waking. CPython stalls for seconds if thousands wake, whatever they run."""
+        return bool(self._waking)
+
     def add(self, count: int) -> None:
         for _ in range(min(count, MAX_WAITING[self._mode] - self.waiting)):
             self.arrived += 1
             if self._mode == "threads":
+                self._waking.append(None)
                 self._arrivals.put(None)
             else:
                 task = asyncio.create_task(self._in_task())
@@ -119,7 +128,7 @@ async def overload(orders: Orders, rate: float) -> None:
     started = time.monotonic()
     due = 0
     while (seconds := time.monotonic() - started) < OVERLOAD_SECONDS:
-        count = min(round(rate * seconds) - due, BURST)
+        count = 0 if orders.is_waking else min(round(rate * seconds) - due, BURST)
         due += count
         orders.add(count)
         await asyncio.sleep(0.01)
