@@ -117,11 +117,14 @@ async def measure_capacity(orders: Orders) -> float:
     for _ in range(3):  # a new store makes the first locks wait
         orders.add(1)
         await orders.finish()
-    started = time.monotonic()
-    orders.add(BURST)
-    await orders.finish()
+    durations = []
+    for _ in range(3):  # one slow burst would make the overload too light
+        started = time.monotonic()
+        orders.add(BURST)
+        await orders.finish()
+        durations.append(time.monotonic() - started)
     orders.most_waiting = 0
-    return BURST / (time.monotonic() - started)
+    return BURST / min(durations)
 
 
 async def overload(orders: Orders, rate: float) -> None:
