@@ -76,14 +76,14 @@ class Backlog:
             if request.deadline <= now and isinstance(request.on_done, BlockedCaller) and self.take(request):
                 request.on_done(UNSENT)
 
-    def admit(self, *, are_renewals_behind: bool) -> None:
-        """Move the oldest new work to the queue, as far as that has room."""
+    def admit(self, size: int, *, are_renewals_behind: bool) -> None:
+        """Move the oldest new work to the queue, as far as that has room for `size` requests."""
         if not self._new or (self._queued and not self._may_admit):
             return
         now = time.monotonic()
         places = places_for_new_work(
             len(self._queued),
-            self._batch_size,
+            size,
             are_renewals_behind=are_renewals_behind,
             since_admission=now - self._admitted_at,
         )
