@@ -7,6 +7,7 @@ redis-py also sends `CLIENT SETINFO`, and ignores the error if the ACL forbids i
 
 import contextlib
 import hashlib
+import itertools
 import math
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -45,6 +46,8 @@ BARRIER_KEY = PREFIX + b"\tbarrier"
 """Written between a read and its `WAIT`, which only waits for the connection's own writes."""
 ALIAS_MAX_AGE_SECONDS = 1.0
 """For how long `generation_alias` reuses its result, so that a report on many records costs one request."""
+CHUNKS_PER_WRITE = 10
+"""redis-py packs a pipeline into chunks of 6 kB. After each write, a thread in a busy process must wait for the GIL."""
 GENERATION_CHECK_SECONDS = 1.0
 """The shortest time between two checks of the generation that reads cause. A record of an old one can stay for long."""
 
@@ -182,7 +185,8 @@ class MasterConnection:
         """Send `commands` now, and return an iterator that reads their responses."""
         connection = self.holder.get().connection
         assert connection is not None
-        connection.send_packed_command(connection.pack_commands(commands))
+        writes = itertools.batched(connection.pack_commands(commands), CHUNKS_PER_WRITE, strict=False)
+        connection.send_packed_command([b"".join(chunks) for chunks in writes])
         return self._receive(connection, len(commands))
 
     def _receive(self, connection: Connection, count: int) -> Iterator[Any]:
