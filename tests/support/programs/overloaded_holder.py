@@ -25,7 +25,7 @@ OVERLOAD_SECONDS = 2.5 * STEADY_TTL
 TICK_SECONDS = 3
 BURST = 1000
 """How many callers measure the capacity."""
-THREADS = 8000
+THREADS = 3000
 """They start in advance. Starting one for each caller would be slower than the store, so no backlog would form."""
 MAX_WAITING = {"tasks": 50_000, "threads": THREADS}
 """Arrivals pause at this backlog, which protects the host."""
