@@ -120,7 +120,7 @@ class FenceGuard:
         commits. On MySQL and MariaDB, the one call that creates the table commits the caller's earlier statements.
 
         Another process may be creating the same table, so failures are rolled back and retried, for up to four
-        attempts within half a second. A failure in the caller's transaction on MySQL or MariaDB is raised at once,
+        attempts within half a second. A failure in the caller's transaction on MySQL or MariaDB is not retried,
         because the server may have rolled back all of it.
 
         Args:

@@ -54,7 +54,7 @@ def _order_for(register: Register, group: str, record: Record, trigger_id: str) 
         return record.orders[TRIGGER]
     status = suggest("status", group, where=where)
     if lease.unfinished:
-        raise CommandRejected(f"The last run of {group!r} is not over: it continues by itself. See `{status}`")
+        raise CommandRejected(f"The last run of {group!r} is not over, so it needs no retry. See `{status}`")
     if lease.trigger:
         raise CommandRejected(f"{group!r} has a trigger that has not started, and that runs first. See `{status}`")
     if tick := read_note(record.note):

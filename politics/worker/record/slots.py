@@ -60,7 +60,7 @@ class Slot:
 
     @property
     def run_ids(self) -> range:
-        """The slots whose progress is that of the last run. Every run erases or renames its predecessor's."""
+        """The numbers under which the last run may have its progress. Every run erases or renames earlier progress."""
         first = 1 if self.skipped else self.continues or self.number
         return range(first, self.number + 1)
 
