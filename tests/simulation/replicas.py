@@ -6,6 +6,7 @@ replica may be promoted however stale it is, a replica may move to any master, a
 
 import contextlib
 import itertools
+import pickle
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -186,11 +187,12 @@ class Connection:
     def can_read(self, timeout: float) -> bool:
         return False
 
-    def pack_commands(self, commands: Sequence[Command]) -> Sequence[Command]:
-        return commands
+    def pack_commands(self, commands: Sequence[Command]) -> Sequence[bytes]:
+        return [pickle.dumps(commands)]
 
-    def send_packed_command(self, commands: Sequence[Command]) -> None:
+    def send_packed_command(self, writes: Sequence[bytes]) -> None:
         """Send the commands and wait for all responses. Roles may change between two commands."""
+        commands = pickle.loads(b"".join(writes))
         world, thread, responses = self.world, self.world.current_thread(), list[Any]()
         ticket = thread.waiting
 
