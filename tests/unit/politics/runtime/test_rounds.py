@@ -27,6 +27,24 @@ def test_steps_have_a_queue_deadline_that_lies_ahead():
     assert all(started_at + 1 < deadlines[item] < math.inf for item in "ab")
 
 
+def test_round_that_runs_out_of_threads_leaves_two_for_its_steps(monkeypatch):
+    start, started = threading.Thread.start, []
+
+    def count_free_threads(_item=None):
+        return 5 - sum(thread.is_alive() for thread in started)
+
+    def start_if_free(thread):
+        if not count_free_threads():
+            raise RuntimeError("can't start new thread")
+        started.append(thread)
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", start_if_free)
+    free_threads = try_together(count_free_threads, "abcdefgh")
+    assert free_threads.keys() == set("abc")
+    assert min(free_threads.values()) == 2
+
+
 def test_event_that_arrives_during_resume_keeps_its_order():
     first, second, third, fourth = (Event(EventKind.RENEWED, "job", fence) for fence in range(4))
     seen = []
