@@ -111,7 +111,9 @@ class Shop:
 
     def fix_the_bug(self) -> None:
         until(self._has_given_up, "the run to give up", WAIT_SECONDS)
-        until(lambda: "AttributeError" in self._politics("status", JOB), "the error")
+        # An older release runs a retry's later attempts as a backfill, whose error is only in the history.
+        command = "history" if self._old_packages else "status"
+        until(lambda: "AttributeError" in self._politics(command, JOB), "the error")
         self.deploy(is_fixed=True)
         self._repair()
         self._watch(lambda: self._politics("status", JOB, "--check").startswith("OK"), "a healthy job")
