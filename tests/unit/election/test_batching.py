@@ -146,6 +146,25 @@ def test_release_opens_the_lease_with_its_added_order(store, fate):
     assert (record.state, record.orders) == (State.OPEN, {"bid": 1})
 
 
+@each_fate
+def test_release_that_was_overtaken_joins_another_batch(store, fate):
+    term = candidate(store).attempt()
+    write_orders(store, "job", lambda _record: {"paused": 1})
+    store.batched.clear()
+    read = store.read
+
+    def fail_next_batch(name):
+        store.read = read
+        store.fail_batch(State.OPEN, fate)
+        return read(name)
+
+    store.read = fail_next_batch
+    assert term.resign()
+    assert store.batched[:2] == [True, True]
+    record = look(store, "job")
+    assert (record.state, record.orders) == (State.OPEN, {"paused": 1})
+
+
 def test_second_release_keeps_an_operators_order(store):
     term = candidate(store).attempt()
     store.fail_batch(State.OPEN, "lost", then=lambda: write_orders(store, "job", lambda _record: {"paused": 1}))
