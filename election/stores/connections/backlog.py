@@ -42,8 +42,8 @@ class Backlog:
         self._queued: dict[QueuedRequest, None] = {}
         self._new = OrderedDict[QueuedRequest, None]()
         self._admitted_at = -math.inf
-        self._may_admit = True
-        """Whether a batch has left since the last admission. A batch that cannot leave yet must not grow the queue."""
+        self._has_batch_left = True
+        """Whether a batch has left since the last admission. Until one does, a full queue must not grow."""
 
     def __len__(self) -> int:
         return len(self._queued) + len(self._new)
@@ -78,7 +78,7 @@ class Backlog:
 
     def admit(self, size: int, *, are_renewals_behind: bool) -> None:
         """Move the oldest new work to the queue, as far as that has room for `size` requests."""
-        if not self._new or (self._queued and not self._may_admit):
+        if not self._new:
             return
         now = time.monotonic()
         places = places_for_new_work(
@@ -87,9 +87,11 @@ class Backlog:
             are_renewals_behind=are_renewals_behind,
             since_admission=now - self._admitted_at,
         )
+        if self._queued and not self._has_batch_left:  # only fill the batch that is waiting
+            places = min(places, max(0, size - len(self._queued)))
         if places:
             self._admitted_at = now
-            self._may_admit = False
+            self._has_batch_left = False
         with contextlib.suppress(KeyError):  # a caller has taken the last one back
             for _ in range(min(places, len(self._new))):
                 request, _ = self._new.popitem(last=False)
@@ -101,7 +103,7 @@ class Backlog:
 
     def next_batch(self, kind: Kind, size: int) -> RequestBatch | None:
         """Take the oldest requests of one kind. A later one never joins, so no answer is stale."""
-        self._may_admit = True
+        self._has_batch_left = True
         same_kind = (request for request in self._queued.copy() if request.kind == kind)
         taken = [request for request in itertools.islice(same_kind, size) if self.take(request)]
         return RequestBatch(taken) if taken else None
