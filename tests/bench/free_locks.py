@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from tests.bench import sized
 from tests.bench.election import Row
 from tests.support.registers import with_timeout
+from tests.support.servers.distant_link import distant_link
 from tests.support.servers.memcached import Memcached
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.servers.proxy import Proxy
 from tests.support.servers.redis import RedisServer
 from tests.support.waiting import SOON
 
@@ -38,11 +38,10 @@ Server = RedisServer | Memcached | PostgreSQLServer
 
 
 def locks_per_second(library: str, server: Server, round_trip_ms: int, callers: int, mode: str) -> float:
-    with Proxy(server.port) as proxy:
-        proxy.delay = round_trip_ms / 2000
+    with distant_link(server.port, round_trip_ms / 1000) as port:
         url = server.url
         if round_trip_ms:
-            url = url.replace(f":{server.port}", f":{proxy.port}")
+            url = url.replace(f":{server.port}", f":{port}")
         if library == "politics":
             url = with_timeout(SOON, url)
         arguments = map(str, (library, url, mode, callers, SECONDS, TTL_SECONDS))
